@@ -3,7 +3,8 @@
 //! The kernel records them in `listen`, `connect` and `socketpair`, so the restored processes repeat those calls.
 
 use crate::Sandbox;
-use crate::error::{Result, busy, failed, shown};
+use crate::creator::Creator;
+use crate::error::{Error, Result, busy, failed, shown};
 use crate::tracee::{DATA, Tracee, syscall};
 use dvs_sys::{descriptor, inet, listener};
 use serde::{Deserialize, Serialize};
@@ -83,8 +84,8 @@ impl<'a> Connector<'a> {
         Connector { sandbox, processes, listeners: HashMap::new() }
     }
 
-    /// Runs `call` with the credentials that the peer of one end has seen. The end's holder stands in for a process
-    /// that is not restored.
+    /// Runs `call` with the pid and credentials that the peer of one end has seen. The end's holder stands in for a
+    /// relay, whose pid is 0 or 1.
     fn as_creator<T>(
         &self,
         (ends, index): (&[Endpoint; 2], usize),
@@ -92,7 +93,11 @@ impl<'a> Connector<'a> {
     ) -> Result<T> {
         let Peer { pid, ids, groups } = &ends[1 - index].peer;
         let find = |pid| self.processes.iter().find(|it| it.0 == pid);
-        let tracee = find(*pid).or(find(ends[index].holder)).unwrap_or(&self.processes[0]).1;
+        let restored = find(*pid).or(find(ends[index].holder)).unwrap_or(&self.processes[0]);
+        let is_missing = *pid > 1 && restored.0 != *pid;
+        let creator =
+            is_missing.then(|| Creator::new(self.sandbox, restored.1, *pid)).transpose()?;
+        let tracee = creator.as_ref().and_then(Creator::tracee).unwrap_or(restored.1);
         let own =
             tracee.read(DATA, 4 * syscall!(tracee, SYS_getgroups, MAX_GROUPS, DATA)? as usize)?;
         let set_groups = |list: &[u8]| -> Result<u64> {
@@ -102,8 +107,8 @@ impl<'a> Connector<'a> {
         let has_changed = own != groups[..] && set_groups(groups).is_ok();
         let result = match tracee.as_user(*ids, || call(tracee)) {
             // A ghost that has dropped its privileges. Its own ids grant nothing new.
-            Err(error) if error.errno == libc::EPERM => call(tracee),
-            result => result?,
+            Err(error) if error.errno == libc::EPERM && !is_missing => call(tracee),
+            result => result.map_err(Error::from).flatten(),
         };
         if has_changed {
             set_groups(&own)?;

@@ -22,12 +22,13 @@
 mod archive;
 mod connection;
 mod content;
-mod devices;
+mod creator;
 mod dump;
 mod error;
 mod exec_call;
 mod extension;
 pub mod file;
+mod file_ids;
 pub mod image;
 mod layout;
 mod page_log;

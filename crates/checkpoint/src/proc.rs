@@ -3,7 +3,7 @@
 //! Paths in them are arbitrary bytes, so they are not parsed as UTF-8.
 
 use crate::error::{Result, busy, failed};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 pub(crate) fn read(task: u32, name: &str) -> Result<Vec<u8>> {
@@ -149,28 +149,26 @@ fn parse_header(line: &[u8]) -> Option<Area> {
 #[derive(Debug, Default)]
 pub(crate) struct Mounts {
     by_id: HashMap<u64, (Device, String)>,
-    /// The device of `/`.
-    pub(crate) root: Device,
+    /// The device at each mount point. Paths are escaped as in `mountinfo`.
+    pub(crate) by_path: BTreeMap<String, Device>,
 }
 
 impl Mounts {
     pub(crate) fn read(process: u32) -> Result<Mounts> {
-        let mut root = Device::default();
+        let mut by_path = BTreeMap::new();
         let parse = |line: &str| {
             let mut words = line.split(' ');
             let id = words.next()?.parse().ok()?;
             let (major, minor) = words.nth(1)?.split_once(':')?;
             let device = (major.parse().ok()?, minor.parse().ok()?);
-            if words.nth(1)? == "/" {
-                root = device;
-            }
+            by_path.insert(words.nth(1)?.to_owned(), device);
             let kind = words.skip_while(|word| *word != "-").nth(1)?;
             // The view's files stand in for those of procfs, under the same paths on every node.
             let kind = if line.contains(" - fuse dvs-view ") { "proc" } else { kind };
             Some((id, (device, kind.to_owned())))
         };
         let by_id = text(process, "mountinfo")?.lines().filter_map(parse).collect();
-        Ok(Mounts { by_id, root })
+        Ok(Mounts { by_id, by_path })
     }
 
     /// The device and type of a mount. The type is empty for one outside the process's namespace.

@@ -1,8 +1,8 @@
 //! State that is stored behind an [`Image`], where a release that does not know it ignores it.
 
 use crate::connection::Endpoint;
-use crate::devices::RootDevice;
 use crate::error::{Result, failed};
+use crate::file_ids::{FileIds, StatCalls};
 use crate::image::Image;
 use crate::page_log::LoggedPages;
 use crate::protection_keys::ProtectionKeys;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 /// Version of the encoding. New kinds of [`Supplement`] are appended without a change of it.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Supplement {
@@ -39,10 +39,13 @@ pub(crate) enum Supplement {
     /// By index of the process.
     ProtectionKeys(usize, ProtectionKeys),
     /// By index of the process.
-    RootDevice(usize, RootDevice),
+    StatCalls(usize, StatCalls),
     /// Of the root.
     Orphan(Orphan),
     LoggedPages(LoggedPages),
+    FileIds(FileIds),
+    /// A process outside the tree shares the open file with this index among the external ones.
+    SharedExternal(usize),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

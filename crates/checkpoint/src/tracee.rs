@@ -236,7 +236,7 @@ impl Tracee {
         let is_inside = |rip| {
             self.vdso.contains(&rip)
                 || dvs_sys::clock_stubs::AREA.contains(&rip)
-                || crate::devices::is_inside_stub(self.pid, rip)
+                || crate::file_ids::is_inside_stub(self.pid, rip)
         };
         for thread in self.threads.iter_mut().filter(|it| is_inside(it.registers.rip)) {
             // The kernel resets the action of a blocked or ignored signal that an instruction raises.

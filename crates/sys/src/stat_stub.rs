@@ -1,36 +1,113 @@
 //! Machine code that a restored process runs in place of a `syscall` instruction that may be a `stat`. It is copied
 //! there, and never runs here.
 //!
-//! It exchanges two device numbers in the result. Like the instruction, it changes only `rax`, `rcx` and `r11`, and
-//! uses no stack. Any other system call is made by the original instruction.
+//! It translates the device and inode numbers in the result through a hash table. Like the instruction, it changes only
+//! `rax`, `rcx` and `r11`, and uses no stack. Any other system call is made by the original instruction.
+
+use crate::clock_stubs::AREA;
 
 /// The calls whose result is corrected.
 pub const CALLS: [i64; 5] =
     [libc::SYS_stat, libc::SYS_fstat, libc::SYS_lstat, libc::SYS_newfstatat, libc::SYS_statx];
-/// Holds the two numbers as in `struct stat`, and then as in `struct statx`.
-pub const DEVICES: u64 = crate::clock_stubs::AREA.start + 0x600;
+/// The address of [`translation`].
+pub const TRANSLATION: u64 = AREA.start + 0x100;
+/// Holds three words: the table's address, its number of buckets, and its length in bytes.
+pub const TABLE: u64 = AREA.start + 0x600;
 /// The length of [`code`]. Two words must follow it: the addresses of the original instruction and of the next one.
 pub const LENGTH: usize = 0x100;
+/// The bytes of a table entry: device, new device, inode, new inode, and the bits of the mode to invert.
+/// They are at the offsets 0, 4, 8, 16 and 24. Probing is linear, does not wrap, and ends at the device 0.
+pub const ENTRY_LENGTH: usize = 32;
+/// The inode of an entry that translates a device. The lookup of a file uses the translated device.
+pub const ANY_INODE: u64 = u64::MAX;
+
+const TRANSLATION_LENGTH: usize = 0x300;
+const STATX_ENTRY: u64 = 0x140;
+const HASH_FACTOR: u32 = 0x61c8_8647;
 
 std::arch::global_asm!(
-    ".macro dvs_exchange_devices table",
-    // `rax` is 0, and holds the flags meanwhile.
+    // Finds the device `edx` with the inode `rsi`, and leaves the entry in `rcx`.
+    ".macro dvs_find_entry missing",
+    "lea ecx, [rsi + rdx]",
+    "imul ecx, ecx, {hash_factor}",
+    "imul rcx, [{table} + 8]",
+    "shr rcx, 32",
+    "imul rcx, rcx, {entry_length}",
+    "add rcx, [{table}]",
+    "sub rcx, {entry_length}",
+    "2: add rcx, {entry_length}",
+    "cmp dword ptr [rcx], 0",
+    "je \\missing",
+    "cmp [rcx], edx",
+    "jne 2b",
+    "cmp [rcx + 8], rsi",
+    "jne 2b",
+    ".endm",
+    // `r11` is the result, whose last three words the kernel has cleared. `rax` holds the flags meanwhile.
+    ".macro dvs_save_registers spare",
     "lahf",
     "seto al",
-    "mov rcx, [r11]",
-    "cmp rcx, [\\table]",
-    "je 7f",
-    "cmp rcx, [\\table + 8]",
-    "jne 8f",
-    "7: xor rcx, [\\table]",
-    "xor rcx, [\\table + 8]",
-    "mov [r11], rcx",
-    "8: add al, 127",
+    "mov [r11 + \\spare], rcx",
+    "mov [r11 + \\spare + 8], rdx",
+    "mov [r11 + \\spare + 16], rsi",
+    ".endm",
+    ".macro dvs_return spare",
+    "xor ecx, ecx",
+    "mov rdx, [r11 + \\spare + 8]",
+    "mov rsi, [r11 + \\spare + 16]",
+    "mov [r11 + \\spare + 8], rcx",
+    "mov [r11 + \\spare + 16], rcx",
+    "mov rcx, [r11 + \\spare]",
+    "and qword ptr [r11 + \\spare], 0",
+    "add al, 127",
     "sahf",
     "mov eax, 0",
-    "jmp qword ptr [rip + 9f + 8]",
+    "jmp rcx",
+    ".endm",
+    // Translates the device `edx`, and the inode and mode in the result.
+    ".macro dvs_translate inode, mode",
+    "or rsi, -1",
+    "dvs_find_entry 3f",
+    "mov edx, [rcx + 4]",
+    "3: mov rsi, [r11 + \\inode]",
+    "dvs_find_entry 4f",
+    "mov edx, [rcx + 4]",
+    "mov rsi, [rcx + 16]",
+    "mov [r11 + \\inode], rsi",
+    "mov ecx, [rcx + 24]",
+    "xor [r11 + \\mode], cx",
+    "4:",
     ".endm",
     ".pushsection .rodata.dvs_stat_stub, \"a\"",
+    ".globl dvs_stat_translation",
+    ".hidden dvs_stat_translation",
+    "dvs_stat_translation:",
+    "dvs_save_registers 120",
+    "mov edx, [r11]",
+    "dvs_translate 8, 24",
+    "mov [r11], rdx",
+    "dvs_return 120",
+    // `struct statx` has the major and minor number at 136 and 140.
+    ".org dvs_stat_translation + {statx_entry}, 0xcc",
+    "dvs_save_registers 232",
+    "mov esi, [r11 + 140]",
+    "mov edx, esi",
+    "shr edx, 8",
+    "shl edx, 12",
+    "or edx, [r11 + 136]",
+    "shl edx, 8",
+    "mov dl, sil",
+    "dvs_translate 32, 28",
+    "mov esi, edx",
+    "shr esi, 8",
+    "and esi, 0xfff",
+    "mov [r11 + 136], esi",
+    "mov esi, edx",
+    "shr esi, 12",
+    "mov sil, dl",
+    "mov [r11 + 140], esi",
+    "dvs_return 232",
+    ".org dvs_stat_translation + {translation_length}, 0xcc",
     ".globl dvs_stat_stub",
     ".hidden dvs_stat_stub",
     "dvs_stat_stub:",
@@ -44,7 +121,7 @@ std::arch::global_asm!(
     "jrcxz 4f",
     "jmp qword ptr [rip + 9f]",
     "4: syscall",
-    "lea r11, [r8 + {statx_device}]",
+    "mov r11, r8",
     "mov rcx, rax",
     "jrcxz 6f",
     "jmp qword ptr [rip + 9f + 8]",
@@ -56,8 +133,10 @@ std::arch::global_asm!(
     "22: mov rcx, rax",
     "jrcxz 5f",
     "jmp qword ptr [rip + 9f + 8]",
-    "5: dvs_exchange_devices {devices}",
-    "6: dvs_exchange_devices {devices}+16",
+    "6: mov eax, {statx_entry}",
+    "5: lea eax, [rax + {translation}]",
+    "mov rcx, [rip + 9f + 8]",
+    "jmp rax",
     ".org dvs_stat_stub + {length}, 0xcc",
     "9:",
     ".popsection",
@@ -66,18 +145,36 @@ std::arch::global_asm!(
     lstat = const libc::SYS_lstat,
     newfstatat = const libc::SYS_newfstatat,
     statx = const libc::SYS_statx,
-    statx_device = const 136,
-    devices = const DEVICES,
+    table = const TABLE,
+    entry_length = const ENTRY_LENGTH,
+    hash_factor = const HASH_FACTOR,
+    translation = const TRANSLATION,
+    translation_length = const TRANSLATION_LENGTH,
+    statx_entry = const STATX_ENTRY,
     length = const LENGTH,
 );
 
-// SAFETY: the assembly above defines this symbol as exactly `LENGTH` read-only bytes.
+// SAFETY: the assembly above defines these symbols as exactly so many read-only bytes.
 unsafe extern "C" {
     safe static dvs_stat_stub: [u8; LENGTH];
+    safe static dvs_stat_translation: [u8; TRANSLATION_LENGTH];
 }
 
-/// The code, which can be placed anywhere.
+/// The code for one `syscall` instruction, which can be placed anywhere.
 #[must_use]
 pub fn code() -> &'static [u8] {
     &dvs_stat_stub
+}
+
+/// The code that all copies of [`code`] jump to after a successful call.
+#[must_use]
+pub fn translation() -> &'static [u8] {
+    &dvs_stat_translation
+}
+
+/// The entry at which the search for a key begins.
+#[must_use]
+pub fn bucket(device: u32, inode: u64, buckets: u32) -> usize {
+    let hash = device.wrapping_add(inode as u32).wrapping_mul(HASH_FACTOR);
+    ((u64::from(hash) * u64::from(buckets)) >> 32) as usize
 }

@@ -14,9 +14,9 @@ mod terminals;
 pub use clients::{Clients, listeners};
 pub use sockets::StreamEnd;
 
-use crate::devices::{RootDevice, Search};
 use crate::error::{Error, Result, busy, unsupported};
 use crate::extension::Instruction;
+use crate::file_ids::{FileIds, Search, StatCalls};
 use crate::image::{Image, MAX_PROCESSES, PendingSignal, Record, Timer};
 use crate::page_log::{LastRound, LoggedPages, PageLog};
 use crate::proc::{self, Mounts};
@@ -32,10 +32,12 @@ use memory::{AddressSpace, Transfer};
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
-use survey::{Open, Outsiders};
+use survey::{Class, Open, Outsiders};
 
 /// A process with less private memory is copied while frozen, without write tracking.
 const TRACKING_THRESHOLD: u64 = 1 << 20;
+/// Most descriptors that [`Frozen::sharers`] lists for one file.
+const MAX_SHARERS: usize = 16;
 
 /// Receives the records of a dump. Several threads send pages at once.
 pub trait Sink: Sync {
@@ -186,12 +188,12 @@ impl<'a> Dumper<'a> {
         let opens = survey::survey(self, &members, &outsiders)?;
         objects::check(&opens, &spaces, &outsiders)?;
         // The dump reuses the results, and repeats a search that has failed.
-        let mut devices = spaces.iter().map(|space| self.root_device(space));
+        let mut calls = spaces.iter().map(|space| self.stat_calls(space));
         // A descendant that is executing a program has no C library yet.
-        if let Some(Err(refusal @ Error::Unsupported(_))) = devices.next() {
+        if let Some(Err(refusal @ Error::Unsupported(_))) = calls.next() {
             return Err(refusal);
         }
-        devices.for_each(drop);
+        calls.for_each(drop);
         let shared = |it: &AddressSpace| {
             it.shared.iter().chain(&it.segments).map(|area| area.resident_bytes).sum::<u64>()
         };
@@ -254,6 +256,7 @@ impl<'a> Dumper<'a> {
             opens: Vec::new(),
             disarmed: Vec::new(),
             segments: Vec::new(),
+            sharers: Vec::new(),
             helper: None,
             queues,
         };
@@ -263,6 +266,14 @@ impl<'a> Dumper<'a> {
         frozen.opens = survey::survey(self, &frozen.members, &outsiders)?;
         directories::settle(self, &frozen.tracees, &mut frozen.opens)?;
         sockets::resolve(&frozen.tracees[0], &mut frozen.opens)?;
+        let sharers = |open: &Open| {
+            outsiders
+                .sharers(frozen.tracees[open.holders[0].0].pid, open)
+                .take(MAX_SHARERS)
+                .collect()
+        };
+        let externals = frozen.opens.iter().filter(|open| open.class == Class::External);
+        frozen.sharers = externals.map(sharers).collect();
         frozen.spaces = self.spaces(&frozen.members)?;
         frozen.segments = self.segments_in(&frozen.spaces)?;
         objects::check(&frozen.opens, &frozen.spaces, &outsiders)?;
@@ -364,13 +375,8 @@ impl<'a> Dumper<'a> {
         Ok(Member { status, parent: parent.map(Member::pid), zombies: Vec::new() })
     }
 
-    fn root_device(&self, space: &AddressSpace) -> Result<RootDevice> {
-        RootDevice::read(
-            (self.sandbox, &self.progress.stat_calls),
-            space.process,
-            &space.space,
-            self.mounts.root,
-        )
+    fn stat_calls(&self, space: &AddressSpace) -> Result<StatCalls> {
+        StatCalls::read((self.sandbox, &self.progress.stat_calls), space.process, &space.space)
     }
 
     fn spaces(&self, members: &[Member]) -> Result<Vec<AddressSpace>> {
@@ -452,6 +458,7 @@ pub struct Frozen {
     /// Timers that the dump stopped, with the index of their process.
     disarmed: Vec<(usize, Timer)>,
     segments: Vec<Segment>,
+    sharers: Vec<Vec<(u32, i32)>>,
     /// Has read the segments, and removes them after the commit.
     helper: Option<Tracee>,
     queues: Queues,
@@ -508,6 +515,13 @@ impl Frozen {
         self.opens.iter().filter_map(Open::external).collect()
     }
 
+    /// For each external file, descriptors of the same open file outside the tree. Each is a pid in the caller's
+    /// namespace and a number.
+    #[must_use]
+    pub fn sharers(&self) -> &[Vec<(u32, i32)>] {
+        &self.sharers
+    }
+
     /// The number of a Unix connection whose unread input a process outside the tree could take too.
     #[must_use]
     pub fn contested_socket(&self) -> Option<i32> {
@@ -547,7 +561,7 @@ impl Frozen {
             image.supplements.extend(keys.map(|it| Supplement::ProtectionKeys(index, it)));
             image
                 .supplements
-                .push(Supplement::RootDevice(index, dumper.root_device(&self.spaces[index])?));
+                .push(Supplement::StatCalls(index, dumper.stat_calls(&self.spaces[index])?));
             image.processes.push(process);
             for area in &self.spaces[index].segments {
                 image
@@ -557,6 +571,10 @@ impl Frozen {
         }
         dumper.send_layout(&self.spaces, sink)?;
         files::dump(self, dumper, sink, &mut image)?;
+        let ids = FileIds::dump(&self.tracees, &image, (&dumper.mounts, &dumper.archive))?;
+        image.supplements.push(Supplement::FileIds(ids));
+        let shared = self.sharers.iter().enumerate().filter(|(_, all)| !all.is_empty());
+        image.supplements.extend(shared.map(|(index, _)| Supplement::SharedExternal(index)));
         if dumper.sandbox.keeps_inodes() && !self.segments.is_empty() {
             let helper = self.helper.insert(dumper.sandbox.helper()?);
             self.segments.iter().try_for_each(|segment| segment.send(helper, sink))?;

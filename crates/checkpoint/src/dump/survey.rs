@@ -43,12 +43,16 @@ impl Outsiders {
         self.by_link.get(link).map_or(&[], Vec::as_slice)
     }
 
-    /// The first process that shares this description. The caller comes last.
-    pub(super) fn sharer(&self, process: u32, open: &Open) -> Option<u32> {
-        let shares = |&&(other, number): &&(u32, i32)| {
+    /// The descriptors that share this description. The caller's come last.
+    pub(super) fn sharers(&self, process: u32, open: &Open) -> impl Iterator<Item = (u32, i32)> {
+        self.holders(&open.path).iter().copied().filter(move |&(other, number)| {
             ptrace::share(process, other, Shared::File(open.number(), number)) == Ok(true)
-        };
-        self.holders(&open.path).iter().find(shares).map(|holder| holder.0)
+        })
+    }
+
+    /// The first process that shares this description.
+    pub(super) fn sharer(&self, process: u32, open: &Open) -> Option<u32> {
+        self.sharers(process, open).next().map(|holder| holder.0)
     }
 
     /// Whether one of them has the same end of a pipe open.
@@ -333,30 +337,10 @@ fn classify(
             open.path = open.tmpfile_directory().unwrap_or(DELETED.into());
             Ok(Class::Named { verify: true })
         }
-        // Programs compare such a file with its name, or with other open files. They do not for a mapped one.
-        Origin::Shared
-            if !is_deleted && file_system == "tmpfs" && is_unmapped_input(process, open) =>
-        {
-            busy(format!(
-                "descriptor {} is {}, which would get a new inode number in its tmpfs; close it, or use a volume",
-                open.number(),
-                shown(&open.path)
-            ))
-        }
         Origin::Shared if !is_deleted => Ok(Class::Named { verify: true }),
         _ if outsiders.have_open(&open.path, open.inode) => Ok(Class::External),
         Origin::Shared | Origin::Deleted => Ok(Class::Object),
     }
-}
-
-/// Whether it is a regular file that the process can read, and has not mapped.
-fn is_unmapped_input(process: u32, open: &Open) -> bool {
-    let is_mapped = |maps: Vec<u8>| {
-        proc::parse_areas(&maps).iter().any(|it| (it.device, it.inode) == (open.device, open.inode))
-    };
-    open.flags & libc::O_ACCMODE != libc::O_WRONLY
-        && stat::fstat(&open.fd).is_ok_and(|it| it.mode & libc::S_IFMT == libc::S_IFREG)
-        && !proc::read(process, "maps").is_ok_and(is_mapped)
 }
 
 fn classify_socket(sandbox: &dyn Sandbox, open: &mut Open, outsiders: &Outsiders) -> Result<Class> {

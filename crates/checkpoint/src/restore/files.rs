@@ -24,13 +24,33 @@ const INOTIFY_IOC_SETNEXTWD: u64 = 0x4004_4900;
 /// How long the source may take to give up a socket name after the commit.
 const NAME_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The ends of Unix connections, by index into [`Image::channels`].
+pub(super) type Connections = HashMap<usize, [OwnedFd; 2]>;
+
+/// Creates the connections of which an image has the names and credentials.
+pub(super) fn connections(connector: &mut Connector<'_>, image: &Image) -> Result<Connections> {
+    let mut made = HashMap::new();
+    for (index, channel) in image.channels.iter().enumerate() {
+        if let (Channel::Sockets { kind, ends }, Some(endpoints)) =
+            (channel, image.endpoints(index))
+        {
+            made.insert(index, fill_sockets(connector.connect(*kind, endpoints)?, ends)?);
+        }
+    }
+    Ok(made)
+}
+
 /// Gives every process its descriptors, shared memory and locks. `tracees` are in the image's order.
 pub(super) fn restore(
     sandbox: &dyn Sandbox,
     tracees: &mut [&mut Tracee],
     image: &Image,
     supplied: Vec<Supplied>,
-    (mut streamed, terminals): (HashMap<usize, OwnedFd>, &mut Terminals),
+    (mut streamed, mut connections, terminals): (
+        HashMap<usize, OwnedFd>,
+        Connections,
+        &mut Terminals,
+    ),
 ) -> Result<()> {
     for (tracee, process) in tracees.iter_mut().zip(&image.processes) {
         tracee.close_channel()?;
@@ -39,16 +59,13 @@ pub(super) fn restore(
         )?;
     }
     let root = &*tracees[0];
-    let mut connector =
-        Connector::new(sandbox, image.pids().zip(tracees.iter().map(|it| &**it)).collect());
     let credentials = &image.processes[0].credentials;
-    let channel = |(index, channel): (usize, &Channel)| match (channel, image.endpoints(index)) {
+    let channel = |(index, channel): (usize, &Channel)| match (channel, connections.remove(&index))
+    {
         (Channel::Pipe { capacity, content }, _) => {
             create_pipe(root, *capacity, content, [credentials.uids[3], credentials.gids[3]])
         }
-        (Channel::Sockets { kind, ends }, Some(endpoints)) => {
-            fill_sockets(connector.connect(*kind, endpoints)?, ends)
-        }
+        (Channel::Sockets { .. }, Some(sockets)) => Ok(sockets),
         // An image of commit e8034d70.
         (Channel::Sockets { kind, ends }, None) => {
             let create = || syscall!(root, SYS_socketpair, libc::AF_UNIX, *kind, 0, DATA);
@@ -66,7 +83,6 @@ pub(super) fn restore(
         supplied,
         terminals,
     };
-    drop(connector);
     for (process, attachment) in image.attachments() {
         attachment.restore(tracees.get(process).ok_or_else(malformed)?)?;
     }
@@ -222,6 +238,7 @@ impl Shared<'_> {
                 *supplied = Supplied::File(tracee.duplicate(number as i32)?);
                 Ok(number)
             }
+            Supplied::Shared(fd) => tracee.give(fd.as_fd()),
             Supplied::SameAs(_) => Err(malformed()),
         }
     }

@@ -10,11 +10,11 @@ mod terminals;
 use crate::connection::Connector;
 use crate::error::{Error, Result, busy, failed, shown};
 use crate::extension::{Instruction, Storage};
+use crate::file_ids::Translation;
 use crate::image::{DELETED, Identity, Image, NamedFile, PendingSignal, Record, Space};
-use crate::proc;
 use crate::supplement::Supplement;
 use crate::tracee::{self, DATA, Tracee, syscall};
-use crate::{Sandbox, Segment, StreamEnd, archive, content};
+use crate::{Sandbox, Segment, StreamEnd, archive, content, proc};
 use dvs_sys::task::TaskStatus;
 use std::collections::HashMap;
 use std::fs::File;
@@ -41,6 +41,8 @@ pub enum Supplied {
     },
     /// The same open file as an earlier replacement, by its index.
     SameAs(usize),
+    /// An open file whose flags stay as they are, because other processes use it.
+    Shared(OwnedFd),
 }
 
 /// Writes page contents into the restored processes, from any thread.
@@ -94,6 +96,8 @@ pub struct Restorer<'a> {
     objects: HashMap<usize, OwnedFd>,
     /// The segments that were created. They go with a tree that never runs.
     segments: Vec<Segment>,
+    translation: Translation,
+    connections: Option<files::Connections>,
 }
 
 impl<'a> Restorer<'a> {
@@ -111,6 +115,8 @@ impl<'a> Restorer<'a> {
             terminals: terminals::Terminals::default(),
             objects: HashMap::new(),
             segments: Vec::new(),
+            translation: Translation::default(),
+            connections: None,
         }
     }
 
@@ -180,11 +186,29 @@ impl<'a> Restorer<'a> {
     /// # Errors
     /// Its unread data does not fit, or its name is in use.
     pub fn connect(trees: &[&Restorer<'_>], ends: [&StreamEnd; 2]) -> Result<[OwnedFd; 2]> {
-        let targets = trees.iter().flat_map(|tree| &tree.targets);
-        let processes = targets.filter_map(|it| Some((it.identity()?.pid, &it.tracee))).collect();
-        let sockets = Connector::new(trees.first().ok_or_else(malformed)?.sandbox, processes)
+        let sockets = Restorer::connector(trees)?
             .connect(libc::SOCK_STREAM, &ends.map(|it| it.endpoint.clone()))?;
         files::fill_sockets(sockets, &ends.map(|it| it.end.clone()))
+    }
+
+    /// Recreates the connections inside each of these trees, before [`Restorer::restore`]. A process of another tree
+    /// can have made them.
+    ///
+    /// # Errors
+    /// See [`Restorer::connect`].
+    pub fn connect_within(trees: &mut [&mut Restorer<'_>], images: &[&Image]) -> Result<()> {
+        let all = Vec::from_iter(trees.iter().map(|it| &**it));
+        let mut connector = Restorer::connector(&all)?;
+        let made = images.iter().map(|image| files::connections(&mut connector, image));
+        let made = made.collect::<Result<Vec<_>>>()?;
+        trees.iter_mut().zip(made).for_each(|(tree, made)| tree.connections = Some(made));
+        Ok(())
+    }
+
+    fn connector<'b>(trees: &[&'b Restorer<'_>]) -> Result<Connector<'b>> {
+        let targets = trees.iter().flat_map(|tree| &tree.targets);
+        let processes = targets.filter_map(|it| Some((it.identity()?.pid, &it.tracee))).collect();
+        Ok(Connector::new(trees.first().ok_or_else(malformed)?.sandbox, processes))
     }
 
     fn index_of(&self, pid: u32) -> Result<usize> {
@@ -256,10 +280,7 @@ impl<'a> Restorer<'a> {
     }
 
     fn fork(&self, parent: usize, pid: u32) -> Result<Tracee> {
-        let parent = &self.targets[parent].tracee;
-        clone(self.sandbox, parent, 0, pid)?;
-        let child = parent.adopt_child()?;
-        check_pid(child.pid, pid).map(|()| child)
+        create_child(self.sandbox, &self.targets[parent].tracee, 0, pid)
     }
 
     /// Restores all other state. The tree stays stopped, and nothing outside it has changed yet,
@@ -276,6 +297,10 @@ impl<'a> Restorer<'a> {
             image.pids().position(|pid| target.identity().is_some_and(|it| it.pid == pid))
         };
         self.targets.sort_by_key(position);
+        let connections = match self.connections.take() {
+            Some(made) => made,
+            None => files::connections(&mut Restorer::connector(&[self])?, &image)?,
+        };
         let image = &*self.image.insert(image);
         let created =
             self.targets.iter_mut().zip(&image.processes).try_for_each(|(target, process)| {
@@ -290,27 +315,17 @@ impl<'a> Restorer<'a> {
         let mut tracees: Vec<&mut Tracee> =
             self.targets.iter_mut().map(|it| &mut it.tracee).collect();
         process::join_groups(&tracees, &image.processes)?;
-        let made = (std::mem::take(&mut self.objects), &mut self.terminals);
+        let made = (std::mem::take(&mut self.objects), connections, &mut self.terminals);
         files::restore(self.sandbox, &mut tracees, image, supplied, made)?;
         std::mem::take(&mut self.terminals).finish(&tracees, image)?;
+        let tracees = Vec::from_iter(tracees.iter().map(|it| &**it));
+        self.translation = Translation::read(&tracees, image)?;
         for (index, (tracee, process)) in tracees.iter().zip(&image.processes).enumerate() {
             image.protection_keys(index).map_or(Ok(()), |keys| keys.restore(tracee))?;
             process::restore(self.sandbox, tracee, process, image.register_layout())?;
         }
-        self.restore_root_devices()
-    }
-
-    fn restore_root_devices(&mut self) -> Result<()> {
-        let actual = proc::Mounts::read(self.root().pid)?.root;
         let image = self.image.as_mut().ok_or_else(malformed)?;
-        for supplement in &image.supplements {
-            if let Supplement::RootDevice(index, device) = supplement {
-                let both = self.targets.get(*index).zip(image.processes.get_mut(*index));
-                let (target, process) = both.ok_or_else(malformed)?;
-                device.restore(&target.tracee, actual, &mut process.threads)?;
-            }
-        }
-        Ok(())
+        self.translation.install(&tracees, image)
     }
 
     /// The first process that has the replacement for an external file, and the number there.
@@ -322,6 +337,18 @@ impl<'a> Restorer<'a> {
         self.targets.iter().zip(&image.processes).find_map(|(target, process)| {
             Some((&target.tracee, process.descriptors.iter().find(|it| it.file == file)?.number))
         })
+    }
+
+    /// The descriptors of the external files that were shared with processes outside the tree; see
+    /// [`crate::Frozen::sharers`]. Each is a pid in the caller's namespace and a number.
+    #[must_use]
+    pub fn shared_descriptors(&self) -> Vec<(u32, i32)> {
+        let supplements = self.image.iter().flat_map(|image| &image.supplements);
+        let shared = supplements.filter_map(|it| match it {
+            Supplement::SharedExternal(index) => self.external(*index),
+            _ => None,
+        });
+        shared.map(|(tracee, number)| (tracee.pid, number)).collect()
     }
 
     /// Makes a terminal that the root has open its controlling terminal. The root must lead a session.
@@ -346,9 +373,13 @@ impl<'a> Restorer<'a> {
     /// # Errors
     /// A process was killed, or [`Restorer::restore`] has not succeeded. The tree is killed.
     pub fn resume(mut self, signals: &[PendingSignal]) -> Result<()> {
+        self.bind_names();
         let image = self.image.take().ok_or_else(malformed)?;
+        let tracees = Vec::from_iter(self.targets.iter().map(|it| &it.tracee));
+        if let Err(error) = self.translation.add_socket_files(&tracees) {
+            log::error!("the file of a moved Unix socket has a new inode number: {error}");
+        }
         for (Target { tracee, .. }, process) in self.targets.iter_mut().zip(&image.processes) {
-            files::bind_names(tracee, process, &image);
             process::finish(tracee, process, signals)?;
         }
         self.segments.clear();
@@ -385,6 +416,18 @@ impl Drop for Restorer<'_> {
             self.segments.iter().for_each(|segment| _ = segment.remove(&helper));
         }
     }
+}
+
+/// Creates a stopped child that has the wanted pid. It is killed when it is dropped.
+pub(crate) fn create_child(
+    sandbox: &dyn Sandbox,
+    parent: &Tracee,
+    flags: i32,
+    pid: u32,
+) -> Result<Tracee> {
+    clone(sandbox, parent, flags, pid)?;
+    let child = parent.adopt_child()?;
+    check_pid(child.pid, pid).map(|()| child)
 }
 
 /// Creates a process or, with `flags`, a thread that has the wanted pid.

@@ -321,18 +321,6 @@ fn daemons_of_other_nodes_are_saved_and_their_pids_are_not_reused() {
 }
 
 #[test]
-fn an_open_database_in_a_tmpfs_is_refused() {
-    needs_containers!();
-    let cluster = Cluster::new("1");
-    start(&cluster, &[], &perl("open D, q(+>/dev/shm/database)"));
-    cluster.complains(
-        &["checkpoint", "create", "it", "none"],
-        &["/dev/shm/database", "new inode number"],
-    );
-    finish(cluster, &[]);
-}
-
-#[test]
 fn an_orphan_in_the_process_group_of_a_child_is_refused() {
     needs_containers!();
     let cluster = Cluster::new("1");

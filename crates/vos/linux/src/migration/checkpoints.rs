@@ -450,6 +450,8 @@ impl Personality {
             let images = || trees.iter().map(|(_, image)| image);
             let (pids, ids) =
                 (images().flat_map(Image::pids).collect(), images().flat_map(Image::ids).collect());
+            let mut all = Vec::from_iter(restorers.iter_mut().map(|(restorer, _)| restorer));
+            Restorer::connect_within(&mut all, &Vec::from_iter(images()))?;
             let all = Vec::from_iter(restorers.iter().map(|(restorer, _)| restorer));
             let mut files = self.supply_files(&all, &files, standard, &mut outside)?.into_iter();
             for ((restorer, _), (state, image)) in restorers.iter_mut().zip(trees) {

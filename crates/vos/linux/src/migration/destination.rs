@@ -4,6 +4,7 @@ use super::Migrations;
 use super::imports::{self, Imports};
 use super::messages::{Departure, FinalState, Opening, Step};
 use super::sandbox::Container;
+use super::shared_flags::SharedFile;
 use crate::Personality;
 use crate::core::away::{self, Key};
 use crate::core::migration::{Destination, Event, Verdict};
@@ -158,7 +159,7 @@ impl Personality {
                     name,
                     pid: opening.pid,
                     holder,
-                    imports: Imports::new(self, name),
+                    imports: Imports::new(self, name, opening.pid),
                     restorer: Restorer::new(&container, placeholder, pages),
                     state: Vec::new(),
                     signals: Vec::new(),
@@ -436,6 +437,7 @@ impl Arrival<'_> {
 
     fn resume(mut self) -> Result<u64> {
         let (personality, process) = (self.personality, self.holder.process());
+        let is_placed = self.orphan.is_none() && matches!(self.holder, Holder::Placeholder { .. });
         if let Some(ids) = self.orphan {
             self.descendants.push(self.pid);
             personality.adopt(process, ids);
@@ -450,6 +452,11 @@ impl Arrival<'_> {
             while self.restorer.root().take_signal(DOORBELL as u64)? {}
         }
         personality.restore_history(process, &self.history);
+        if is_placed {
+            let shared = self.restorer.shared_descriptors().into_iter();
+            let files = shared.filter_map(|holder| SharedFile::of(vec![holder])).collect();
+            personality.watch_shared_flags(self.pid, self.name.0, files);
+        }
         personality.announce_segments(self.name.0, process, &self.segment_keys);
         self.imports.release();
         self.restorer.resume(&self.signals)?;

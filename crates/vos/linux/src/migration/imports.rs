@@ -20,6 +20,7 @@ pub(super) struct Imports<'a> {
     /// The source node.
     from: u16,
     transfer: u64,
+    pid: u32,
     ports: HashMap<u64, OwnedFd>,
     connections: Vec<(Move, OwnedFd)>,
 }
@@ -59,8 +60,12 @@ impl Personality {
 }
 
 impl<'a> Imports<'a> {
-    pub(super) fn new(personality: &'a Personality, (from, transfer): (u16, u64)) -> Self {
-        Imports { personality, from, transfer, ports: HashMap::new(), connections: Vec::new() }
+    pub(super) fn new(
+        personality: &'a Personality,
+        (from, transfer): (u16, u64),
+        pid: u32,
+    ) -> Self {
+        Imports { personality, from, transfer, pid, ports: HashMap::new(), connections: Vec::new() }
     }
 
     pub(super) fn adopt_ports(&mut self, ports: &[Port]) -> Result<()> {
@@ -113,12 +118,16 @@ impl<'a> Imports<'a> {
                 }
                 Exported::Original(original, flags) => {
                     let fd = self.personality.carrier()?.reclaim(*original, *flags);
-                    fd.ok_or_else(|| {
+                    let fd = fd.ok_or_else(|| {
                         Error::Busy(
                             "one of its descriptors is a named FIFO, or its other end is closing"
                                 .into(),
                         )
-                    })?
+                    })?;
+                    match self.personality.migrations.shared_flags.rejoin(self.pid, &fd, *flags) {
+                        Some(shared) => return Ok(Supplied::Shared(shared)),
+                        None => fd,
+                    }
                 }
                 Exported::Carried(number) => {
                     let at =

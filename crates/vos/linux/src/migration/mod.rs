@@ -12,7 +12,7 @@
 //! | `placeholder` | Starts the idle process that a copy is built in |
 //! | `evacuation` | Empties a node |
 //! | `pins` | Which processes the balancer must leave alone |
-//! | `tmpfs`, `ipc`, `recall` | Keep a process with, or return it to, what only one node has |
+//! | `tmpfs`, `ipc`, `recall`, `shared_flags` | Keep a process with, or return it to, what only one node has |
 //! | `fifos` | Connects named FIFOs from the first move on |
 //! | `queues` | Forwards waiting connections and datagrams |
 //! | `history` | Start times and CPU usage from before a move |
@@ -45,6 +45,7 @@ mod relocation;
 mod resources;
 mod room;
 mod sandbox;
+mod shared_flags;
 mod source;
 mod stored_files;
 mod tmpfs;
@@ -95,6 +96,7 @@ pub(crate) struct Migrations {
     memory_ceiling: Mutex<Option<u64>>,
     pub(crate) fifos: fifos::FifoUse,
     pub(crate) connect_delays: connect_delays::ConnectDelays,
+    shared_flags: shared_flags::SharedFlags,
     adopted_ports: queues::AdoptedPorts,
     pub(crate) histories: history::Histories,
 }

@@ -6,6 +6,7 @@ use super::jobs::Job;
 use super::messages::{Departure, FinalState, Opening, Step};
 use super::queues::Forwarding;
 use super::sandbox::Container;
+use super::shared_flags::SharedFile;
 use crate::Personality;
 use crate::core::Placement;
 use crate::core::away::Key;
@@ -121,6 +122,7 @@ struct Prepared {
     has_segments: bool,
     /// Relayed regular files, which the ghost keeps open under their numbers.
     kept_files: Vec<(i32, OwnedFd)>,
+    shared_files: Vec<SharedFile>,
     /// Time from the freeze until the last step was sent.
     frozen_for: Duration,
 }
@@ -329,6 +331,8 @@ impl Leg<'_> {
             .filter_map(|file| Some((file.number, file.fd.try_clone().ok()?)))
             .collect();
         let terminal = terminal_of(process, &files);
+        let shared = frozen.sharers().iter().cloned();
+        let shared_files = shared.filter_map(SharedFile::of).collect();
         let (program, departure) = match self.route {
             Route::Return(key) => (Personality::away_key(key), None),
             Route::Orphan => (personality.key_of(Placement(self.link.number)), None),
@@ -394,6 +398,7 @@ impl Leg<'_> {
             queues,
             has_segments: image.segment_keys().next().is_some(),
             kept_files,
+            shared_files,
             frozen_for,
         })
     }
@@ -422,6 +427,7 @@ impl Leg<'_> {
             drop(root);
         } else if let Some(placement) = self.placement.take() {
             personality.commit(pid, || true);
+            personality.watch_shared_flags(pid, personality.config.node, prepared.shared_files);
             let root = frozen.retire(&prepared.signals).map_err(ended)?;
             personality.become_ghost(pid, root, &arguments, &prepared.kept_files).map_err(ended)?;
             personality.note_group(pid);

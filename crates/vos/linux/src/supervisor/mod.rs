@@ -512,9 +512,11 @@ impl Personality {
             self.release_streams(|holds| holds.expire(now));
             self.look_for_objects();
             self.watch_background();
+            self.poll_shared_flags();
             let has_relocated = self.forget_ended_relocations();
             let waits = || {
                 has_relocated
+                    || self.has_shared_flags()
                     || self.objects.lock().unwrap().may_exist()
                     || self.away.lock().unwrap().waits()
                     || self.home.lock().unwrap().waits()

@@ -34,6 +34,7 @@ class File:
         else:
             self.fd = os.open(self.path, os.O_CREAT | os.O_RDWR | os.O_APPEND * (self.kind == 'append'), 0o640)
         os.write(self.fd, dice.randbytes(100))
+        self.first = os.fstat(self.fd)
         if self.kind == 'deleted':
             os.unlink(self.path)
 
@@ -51,8 +52,8 @@ class File:
     def describe(self):
         it = os.fstat(self.fd)
         flags = fcntl.fcntl(self.fd, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
-        in_tree = it.st_dev == DEVICE
-        return oct(it.st_mode), it.st_nlink, it.st_size, it.st_uid, in_tree, flags, os.get_inheritable(self.fd)
+        identity = it.st_dev == DEVICE, os.path.samestat(it, self.first)
+        return oct(it.st_mode), it.st_nlink, it.st_size, it.st_uid, identity, flags, os.get_inheritable(self.fd)
 
     def duplicate(self):
         self.fd = fcntl.fcntl(self.fd, fcntl.F_DUPFD, 0)
@@ -85,8 +86,14 @@ class Channel:
                 client = socket.create_connection(listener.getsockname())
                 client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self.reader, self.writer = listener.accept()[0].detach(), client.detach()
+        self.first = self.identities()
+
+    def identities(self):
+        return [(it.st_dev, it.st_ino, it.st_mode >> 12) for it in map(os.fstat, (self.reader, self.writer))]
 
     def operate(self, dice):
+        if dice.random() < 0.1:
+            return self.identities() == self.first
         if dice.random() < 0.5 or not self.unread:
             data = dice.randbytes(dice.randrange(1, 200))
             self.unread += len(data)

@@ -397,10 +397,34 @@ def flags_that_are_set_elsewhere_return_with_the_process():
         move()
         for it in shared:
             os.set_blocking(it, False)
-        move('n1')
+        await_file('/tmp/flags-seen')
         same([os.get_blocking(it) for it in shared], [False] * 4)
-    spawn(child)[1]()
+    _, wait = spawn(child)
+    while any(map(os.get_blocking, shared)):
+        time.sleep(0.01)
+    os.mkdir('/tmp/flags-seen')
+    wait()
     same([os.get_blocking(it) for it in shared], [False] * 4)
+
+
+@check
+def a_flag_that_is_set_on_the_origin_ends_a_blocked_read():
+    for number, (shared, _) in enumerate([os.pipe(), [it.detach() for it in socket.socketpair()], os.openpty()[::-1]]):
+        def child(shared=shared, number=number):
+            os.closerange(3, shared)
+            os.closerange(shared + 1, 99)
+            before = os.fstat(shared)
+            move()
+            after = os.fstat(shared)
+            same((after.st_mode >> 12, os.path.samestat(before, after)), (before.st_mode >> 12, True))
+            os.mkdir(f'/tmp/blocking{number}')
+            same(error_of(os.read, shared, 1), errno.EAGAIN)
+            os.set_blocking(shared, True)
+        _, wait = spawn(child)
+        await_file(f'/tmp/blocking{number}')
+        os.set_blocking(shared, False)
+        wait()
+        same(os.get_blocking(shared), True)
 
 
 @check

@@ -10,9 +10,11 @@ import select
 import signal
 import socket
 import sqlite3
+import stat
 import struct
 import subprocess
 import sys
+import tempfile
 import termios
 import time
 
@@ -277,6 +279,72 @@ def files_keep_their_inode_and_device_numbers():
         database.execute('insert into turns values(?)', [destination])
         same([os.stat(path)[1:3] for path in paths], before)
     same([node for node, in database.execute('select * from turns')], ROUTE)
+
+
+def identity(file):
+    found = os.stat(file)
+    return found.st_dev, found.st_ino, stat.S_IFMT(found.st_mode)
+
+
+@check
+def descriptors_keep_their_inode_and_device_numbers():
+    listener = socket.create_server(f'/tmp/bound-{os.getpid()}', family=socket.AF_UNIX)
+    sockets = [listener, *socket.socketpair(), socket.create_server(('127.0.0.1', 0))]
+    deleted = [tempfile.TemporaryFile(dir=top) for top in ('/tmp', '/dev/shm')]
+    files = [1, 2, *os.pipe(), os.memfd_create('object'), os.eventfd(0), *os.openpty(), listener.getsockname()]
+    files += [it.fileno() for it in sockets + deleted] + ['/dev', '/dev/pts', '/proc', '/scratch']
+    before = list(map(identity, files))
+    for _ in travel():
+        same(list(map(identity, files)), before)
+        new = identity(os.pipe()[0])
+        assert new[0] == before[2][0] and new not in before, (new, before)
+
+
+@check
+def tmpfs_files_keep_their_inode_numbers():
+    if set(ROUTE) != {'checkpoint'}:
+        return
+    # The numbers of these files leave gaps, which the restored files and later ones fill.
+    paths = [f'/scratch/{number}' for number in range(600)]
+    for path in paths:
+        open(path, 'w').close()
+    for path in paths[::2]:
+        os.unlink(path)
+    database = sqlite3.connect('/scratch/database', isolation_level=None)
+    database.execute('create table turns(node)')
+    before = list(map(identity, paths[1::2]))
+    for _ in range(2):
+        move('checkpoint')
+        database.execute('insert into turns values(1)')
+        same(list(map(identity, paths[1::2])), before)
+        for path in paths[::2]:
+            open(path, 'w').close()
+        found = set(map(identity, paths))
+        same((len(found), {it[0] for it in found}), (len(paths), {before[0][0]}))
+    same(database.execute('select count(*) from turns').fetchone(), (2,))
+    for path in *paths, '/scratch/database':
+        os.unlink(path)
+
+
+@check
+def a_connection_shows_a_creator_outside_the_tree():
+    def holder():
+        def creators():
+            return [struct.unpack('3i', it.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)) for it in sockets]
+        ours, theirs = socket.socketpair()
+        spawn(lambda: socket.send_fds(theirs, [b'.'], [it.detach() for it in socket.socketpair()]))[1]()
+        sockets = [*pair, *(socket.socket(fileno=it) for it in socket.recv_fds(ours, 1, 2)[1])]
+        os.read(closed, 1)
+        before = creators()
+        assert len({before[0][0], before[2][0], os.getpid()}) == 3
+        for _ in travel():
+            same(creators(), before)
+    pair, (closed, report) = socket.socketpair(), os.pipe()
+    _, wait = spawn(holder)
+    for it in pair:
+        it.close()
+    os.write(report, b'.')
+    wait()
 
 
 @check

@@ -1,23 +1,18 @@
-//! Keeps `st_dev` of the container's file tree unchanged for a restored process.
+//! Replaces one instruction before each `stat` call of a process with a jump to a [stub](dvs_sys::stat_stub).
 //!
-//! Each kernel numbers its own mounts, and programs identify a file by its device and inode. Where the number differs,
-//! the restore replaces one instruction before each `stat` call with a jump to a [stub](dvs_sys::stat_stub), which
-//! reports the former number. A later restore finds the stubs as ordinary memory, and only rewrites their table.
+//! A later restore finds the stubs as ordinary memory, and only rewrites their table.
 
-mod search;
-mod sites;
-
-pub(crate) use search::Search;
-
+use super::Search;
+use super::sites::{JUMP_LENGTH, REACH, Site};
+use super::table::Table;
 use crate::error::{Result, failed, unsupported};
 use crate::image::{Space, Thread};
-use crate::proc::{self, Area, Device};
-use crate::tracee::{self, Tracee, is_restarting};
+use crate::proc::{self, Area};
+use crate::tracee::{self, Tracee, is_restarting, syscall};
 use crate::{Sandbox, vdso};
-use dvs_sys::stat_stub::{self, CALLS, DEVICES};
+use dvs_sys::stat_stub::{self, CALLS, TABLE, TRANSLATION};
 use dvs_sys::{ptrace, task};
 use serde::{Deserialize, Serialize};
-use sites::{JUMP_LENGTH, REACH, Site};
 
 const PAGE: u64 = 0x1000;
 /// The bytes for one site: its instructions up to [`REACH`], the stub, two addresses, and at the end [`MARK`].
@@ -26,57 +21,70 @@ const MARK: [u8; 8] = *b"dvs-stat";
 /// Sites that are this close to the next one share a mapping of stubs.
 const GROUP_DISTANCE: u64 = 16 << 20;
 
-/// The device number that a process knows.
+/// The most bytes of a table that a restore accepts.
+const MAX_TABLE_LENGTH: u64 = 1 << 28;
+
+/// The places where a process examines files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RootDevice {
-    number: Device,
-    /// Empty if an earlier restore has redirected them.
-    sites: Vec<Site>,
+pub(crate) enum StatCalls {
+    Direct(Vec<Site>),
+    /// An earlier restore has redirected them, with this content of [`TABLE`].
+    Redirected([u64; 3]),
 }
 
-impl RootDevice {
-    /// Reads a process whose root has the device `actual`. It may be running.
+impl StatCalls {
+    /// Reads a process, which may be running.
     pub(crate) fn read(
         (sandbox, search): (&dyn Sandbox, &Search),
         process: u32,
         space: &Space,
-        actual: Device,
-    ) -> Result<RootDevice> {
-        let mut word = [0; 8];
+    ) -> Result<StatCalls> {
+        let mut words = [[0; 8]; 3];
         if space.identity.vdso.is_redirected() {
-            tracee::read_memory(process, &tracee::open_memory(process)?, DEVICES, &mut word)?;
+            let memory = tracee::open_memory(process)?;
+            tracee::read_memory(process, &memory, TABLE, words.as_flattened_mut())?;
         }
-        Ok(match u64::from_le_bytes(word) {
-            0 => RootDevice { number: actual, sites: search.sites(sandbox, process, space)? },
-            known => {
-                RootDevice { number: (libc::major(known), libc::minor(known)), sites: Vec::new() }
-            }
+        Ok(match words.map(u64::from_le_bytes) {
+            [0, ..] => StatCalls::Direct(search.sites(sandbox, process, space)?),
+            header => StatCalls::Redirected(header),
         })
     }
 
-    /// Makes a process that has all its mappings see the former number for `actual`.
-    pub(crate) fn restore(
-        &self,
-        tracee: &Tracee,
-        actual: Device,
-        threads: &mut [Thread],
-    ) -> Result<()> {
-        if self.number == actual && !self.sites.is_empty() {
-            return Ok(());
+    /// Redirects the calls of a process that has all its mappings. Returns its former table; it needs a new one.
+    pub(super) fn restore(&self, tracee: &Tracee, threads: &mut [Thread]) -> Result<Table> {
+        tracee.write(TRANSLATION, stat_stub::translation())?;
+        match self {
+            StatCalls::Direct(sites) => {
+                let is_near = |one: &Site, next: &Site| {
+                    next.start().wrapping_sub(one.start()) < GROUP_DISTANCE
+                };
+                sites.chunk_by(is_near).try_for_each(|group| redirect(tracee, group, threads))?;
+                Ok(Table::default())
+            }
+            StatCalls::Redirected(header @ [address, _, length @ ..=MAX_TABLE_LENGTH]) => {
+                tracee.write(TABLE, header.map(u64::to_le_bytes).as_flattened())?;
+                Ok(Table::decode(&tracee.read(*address, *length as usize)?))
+            }
+            StatCalls::Redirected(_) => Err(failed("its table of inode numbers is damaged")),
         }
-        let both = [self.number, actual];
-        let table = [
-            both.map(|(major, minor)| libc::makedev(major, minor)),
-            both.map(|(major, minor)| u64::from(major) | u64::from(minor) << 32),
-        ];
-        tracee.write(
-            DEVICES,
-            &Vec::from_iter(table.as_flattened().iter().flat_map(|it| it.to_le_bytes())),
-        )?;
-        let is_near =
-            |one: &Site, next: &Site| next.start().wrapping_sub(one.start()) < GROUP_DISTANCE;
-        self.sites.chunk_by(is_near).try_for_each(|group| redirect(tracee, group, threads))
     }
+}
+
+/// Replaces the table of a process.
+pub(super) fn write_table(tracee: &Tracee, table: &Table) -> Result<()> {
+    let ([mut address, _, mut length], (mut bytes, buckets)) =
+        (tracee.words(TABLE)?, table.encode());
+    if length < bytes.len() as u64 {
+        if length > 0 {
+            syscall!(tracee, SYS_munmap, address, length)?;
+        }
+        length = (bytes.len() as u64).next_multiple_of(PAGE);
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+        address = syscall!(tracee, SYS_mmap, 0, length, libc::PROT_READ, flags, -1_i64, 0)?;
+    }
+    bytes.resize(length as usize, 0);
+    tracee.write(address, &bytes)?;
+    tracee.write(TABLE, [address, buckets.into(), length].map(u64::to_le_bytes).as_flattened())
 }
 
 /// Whether a thread at this address may hold a result that its stub has not corrected yet.
