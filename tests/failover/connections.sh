@@ -82,3 +82,14 @@ says 125 'input that it has not read' dvs migrate reader --to n3
 touch "$shared/read"
 wait $!
 prints typed cat typed
+
+echo '== input that is typed during a move arrives'
+dvs node resume n2 >/dev/null
+start echo --nodes 1 -i -- sed -u '/^end$/q'
+type_lines() { for ((line = 1; ; line++)); do [ -e moved ] && break; echo "$line"; sleep 0.01; done; echo end; }
+type_lines | tee sent | dvs attach echo >received &
+eventually test -s received
+for node in n2 n3 n1; do dvs migrate echo --to $node; done
+touch moved
+wait $!
+cmp sent received

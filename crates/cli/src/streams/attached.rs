@@ -107,7 +107,8 @@ pub(crate) fn follow(
                 }
                 Response::Manage(ManageResponse::Exit(code)) => break code,
                 Response::Manage(ManageResponse::Attached { .. }) if line.take_moved() => {
-                    typing.iter().for_each(|typing| typing.redirect(descriptors.first()));
+                    let input = descriptors.into_iter().next();
+                    typing.as_ref().map_or(Ok(()), |typing| typing.redirect(input))?;
                 }
                 // By another daemon; the way to the input is the same.
                 Response::Manage(ManageResponse::Attached { .. }) => {}
@@ -116,5 +117,5 @@ pub(crate) fn follow(
         }
     };
     drop(raw);
-    Ok(code)
+    typing.iter().try_for_each(Typing::check).map(|()| code)
 }

@@ -1,60 +1,140 @@
-//! Keys that leave a program to itself.
+//! Copies input to an attached program until the detach keys are typed, and follows a move of its home.
 
-use crate::failure::Failure;
+use crate::failure::{Failure, print_warning};
 use crate::streams::copier;
 use dvs_engine::syntax::detach_keys::DetachKeys;
+use dvs_sys::pipe;
 use dvs_sys::poll::EventFd;
 use std::fs::File;
-use std::io::IsTerminal;
-use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::Arc;
+use std::io::{self, Read};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Condvar, Mutex};
+
+/// Input is no longer read while so many bytes wait for a program that does not take any.
+const MAX_UNSENT: usize = 1 << 20;
+
+/// The program's input.
+struct Target {
+    /// `None` once the program has moved to another host.
+    file: Option<File>,
+    /// Nobody reads `file` any more, as during a move.
+    is_broken: bool,
+    unsent: Vec<u8>,
+}
+
+struct Shared {
+    target: Mutex<Target>,
+    redirected: Condvar,
+    /// Signalled by the keys, and when input cannot be delivered.
+    ended: EventFd,
+    has_lost_input: AtomicBool,
+}
+
+impl Shared {
+    /// Writes what is unsent, as far as the program can take it.
+    fn flush(&self, target: &mut Target) -> io::Result<()> {
+        while !target.unsent.is_empty() && !target.is_broken {
+            let Some(file) = &target.file else {
+                self.has_lost_input.store(true, SeqCst);
+                return Ok(self.ended.signal()?);
+            };
+            // A pipe takes such a piece whole or not at all.
+            let length = target.unsent.len().min(libc::PIPE_BUF);
+            match copier::write_all(file, &target.unsent[..length]) {
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => target.is_broken = true,
+                written => drop(written.map(|()| target.unsent.drain(..length))?),
+            }
+        }
+        Ok(())
+    }
+
+    fn send(&self, bytes: &[u8]) -> io::Result<()> {
+        let is_full = |it: &mut Target| it.unsent.len() >= MAX_UNSENT;
+        let mut target = self.redirected.wait_while(self.target.lock().unwrap(), is_full).unwrap();
+        target.unsent.extend(bytes);
+        self.flush(&mut target)
+    }
+
+    /// Continues with another pipe, first with what the former one still holds.
+    fn redirect(&self, to: Option<File>) -> io::Result<()> {
+        let mut target = self.target.lock().unwrap();
+        let former = std::mem::replace(&mut target.file, to).map(OwnedFd::from);
+        if let Some(former) = former.filter(|it| pipe::available(it).is_ok_and(|bytes| bytes > 0)) {
+            let mut unread = Vec::new();
+            let reader = pipe::reopen(&former, libc::O_RDONLY | libc::O_NONBLOCK)?;
+            match File::from(reader).read_to_end(&mut unread) {
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                _ => drop(target.unsent.splice(..0, unread)),
+            }
+        }
+        target.is_broken = false;
+        self.redirected.notify_all();
+        self.flush(&mut target)
+    }
+}
 
 /// A thread that copies our input until the keys come; readable then. The end of the input is not passed on: the
 /// program's stays open for who attaches next.
-pub(crate) struct Typing(Arc<EventFd>, Arc<File>);
+pub(crate) struct Typing(Arc<Shared>);
 
 impl Typing {
     pub(crate) fn start(to: BorrowedFd<'_>, mut keys: DetachKeys) -> Result<Typing, Failure> {
         let start = || {
-            let from = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
-            let (to, typed) =
-                (Arc::new(File::from(to.try_clone_to_owned()?)), Arc::new(EventFd::new()?));
-            let (its, target) = (Arc::clone(&typed), Arc::clone(&to));
+            let from = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+            let file = Some(File::from(to.try_clone_to_owned()?));
+            let shared = Arc::new(Shared {
+                target: Mutex::new(Target { file, is_broken: false, unsent: Vec::new() }),
+                redirected: Condvar::new(),
+                ended: EventFd::new()?,
+                has_lost_input: AtomicBool::new(false),
+            });
+            let own = Arc::clone(&shared);
             std::thread::Builder::new().name("input".into()).spawn(move || {
                 copier::each_piece(&from, &false.into(), |piece| {
                     let (passed, found) = keys.feed(piece);
-                    // A container that is moving has no input.
-                    match copier::write_all(&to, &passed) {
-                        Err(error)
-                            if error.kind() == std::io::ErrorKind::BrokenPipe
-                                && from.is_terminal() => {}
-                        written => written?,
-                    }
+                    own.send(&passed)?;
                     if found {
-                        its.signal()?;
+                        own.ended.signal()?;
                     }
                     Ok(!found)
                 })
             })?;
-            std::io::Result::Ok(Typing(typed, target))
+            io::Result::Ok(Typing(shared))
         };
         start().map_err(|error| Failure::new(format!("copying input: {error}")))
     }
 
     /// Follows a move of the container's home. Input does not reach another host.
-    pub(crate) fn redirect(&self, to: Option<&std::os::fd::OwnedFd>) {
-        let replace =
-            |to: &std::os::fd::OwnedFd| dvs_sys::descriptor::replace(self.1.as_fd(), to.as_fd());
-        crate::failure::print_warning(if to.is_some_and(|to| replace(to).is_ok()) {
-            "the container's home has moved, and input that it had not read is lost"
-        } else {
-            "the container has moved to another host; attach there to give it input"
-        });
+    pub(crate) fn redirect(&self, to: Option<OwnedFd>) -> Result<(), Failure> {
+        if to.is_none() {
+            print_warning("the container has moved to another host; attach there to give it input");
+        }
+        let shared = Arc::clone(&self.0);
+        // The new pipe can fill while its program waits for us to take its output.
+        let redirect = move || {
+            if shared.redirect(to.map(File::from)).is_err() {
+                shared.has_lost_input.store(true, SeqCst);
+                let _ = shared.ended.signal();
+            }
+        };
+        let spawned = std::thread::Builder::new().name("input".into()).spawn(redirect);
+        spawned.map(drop).map_err(|error| Failure::new(format!("copying input: {error}")))
+    }
+
+    /// Fails if input has not reached the program because of a move.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        if self.0.has_lost_input.load(SeqCst) {
+            return Err(Failure::new(
+                "input has not reached the container since its home moved; see where it is with dvs ls, and attach on that host",
+            ));
+        }
+        Ok(())
     }
 }
 
 impl AsFd for Typing {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        (*self.0).as_fd()
+        self.0.ended.as_fd()
     }
 }
