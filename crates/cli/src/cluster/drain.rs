@@ -47,7 +47,7 @@ pub(crate) struct DrainArguments {
 /// When a node is not known or not reached.
 pub(crate) fn drain(arguments: &DrainArguments) -> Result<u8, Failure> {
     let DrainArguments { nodes: arguments, wait, migrate } = arguments;
-    let Some(found) = empty(&arguments.nodes, *migrate, *wait)? else { return Ok(EXIT_DVS) };
+    let Some(found) = drain_nodes(&arguments.nodes, *migrate, *wait)? else { return Ok(EXIT_DVS) };
     if *migrate {
         crate::copies::status::warn_of_set_aside(&arguments.nodes);
     }
@@ -75,7 +75,7 @@ pub(super) fn before_stop(
                 |error| Failure::new(format!("{}: {}", state.display(), reason(&error))),
             )?;
         }
-        empty(&names, true, true).map(drop)
+        drain_nodes(&names, true, true).map(drop)
     };
     std::thread::spawn(move || sender.send(work()));
     match result.recv_timeout(timeout) {
@@ -89,7 +89,11 @@ pub(super) fn before_stop(
 }
 
 /// Drains nodes, and returns them. `None` if something cannot move.
-fn empty(names: &[String], migrate: bool, wait: bool) -> Result<Option<Vec<NodeInfo>>, Failure> {
+fn drain_nodes(
+    names: &[String],
+    migrate: bool,
+    wait: bool,
+) -> Result<Option<Vec<NodeInfo>>, Failure> {
     let client = set(names, true)?;
     let mut reported = 0;
     loop {

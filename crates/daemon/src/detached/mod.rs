@@ -110,8 +110,8 @@ struct State {
     suspended: Option<u64>,
     /// The node that it has moved to.
     moved_to: Option<String>,
-    /// Shared with each stream that follows its output.
-    followers: Arc<()>,
+    /// The number of streams that follow its output.
+    followers: usize,
     health: Health,
     restarts: Restarts,
     began: Instant,
@@ -461,7 +461,7 @@ impl Entry {
                 is_moving: false,
                 suspended: None,
                 moved_to: None,
-                followers: Arc::default(),
+                followers: 0,
                 health: Health::None,
                 restarts: Restarts::default(),
                 began: Instant::now(),

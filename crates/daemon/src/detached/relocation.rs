@@ -74,6 +74,16 @@ impl Registry {
     }
 }
 
+/// See [`Entry::count_follower`].
+pub(crate) struct Follower<'a>(&'a Entry);
+
+impl Drop for Follower<'_> {
+    fn drop(&mut self) {
+        self.0.lock().followers -= 1;
+        self.0.changed.notify_all();
+    }
+}
+
 impl State {
     /// Whether a move has suspended this run, and has no outcome yet.
     pub(super) fn is_in_transit(&self, life: u64) -> bool {
@@ -216,18 +226,15 @@ impl Entry {
     }
 
     /// Counts a stream of its output for as long as the result lives.
-    pub(crate) fn count_follower(&self) -> Arc<()> {
-        Arc::clone(&self.lock().followers)
+    pub(crate) fn count_follower(&self) -> Follower<'_> {
+        self.lock().followers += 1;
+        Follower(self)
     }
 
     /// After a move, waits until those streams have named the new home, because this node may stop next.
     pub(super) fn await_redirections(&self) {
-        let is_followed =
-            |state: &State| state.moved_to.is_some() && Arc::strong_count(&state.followers) > 1;
-        let deadline = Instant::now() + REDIRECTION_TIMEOUT;
-        while is_followed(&self.lock()) && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let is_followed = |state: &mut State| state.moved_to.is_some() && state.followers > 0;
+        drop(self.changed.wait_timeout_while(self.lock(), REDIRECTION_TIMEOUT, is_followed));
     }
 
     /// Whether its output has ended. A failure tells where it goes on.

@@ -1,13 +1,13 @@
 //! Decides whether a checkpoint extends the backups' log of pages or begins a new one. A pure core.
 
-use super::Holding;
+use super::BackupState;
 
 /// A log is replaced once it has twice the bytes of its first checkpoint, and so many more.
-pub(super) const SLACK: u64 = 64 << 20;
+pub(super) const EXTRA_LOG_BYTES: u64 = 64 << 20;
 
 /// One checkpoint's place in a log.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Link {
+pub(super) struct LogPosition {
     /// The number of the log's first checkpoint.
     pub(super) log: u64,
     /// Where its pages begin.
@@ -20,7 +20,7 @@ pub(super) struct Link {
 #[derive(Debug, Default)]
 pub(super) struct Chain {
     /// `None` after any attempt that may have lost pages.
-    next: Option<Link>,
+    next: Option<LogPosition>,
 }
 
 impl Chain {
@@ -30,23 +30,26 @@ impl Chain {
     }
 
     /// Places the checkpoint with this number. Also returns the oldest savepoint that a backup still needs.
-    pub(super) fn begin(&mut self, number: u64, holdings: &[Holding]) -> (Link, u64) {
-        let can_extend = |link: &Link| {
-            link.base.is_some_and(|base| link.offset <= 2 * base + SLACK)
-                && holdings.iter().all(|it| it.log_length >= link.offset)
+    pub(super) fn begin(&mut self, number: u64, states: &[BackupState]) -> (LogPosition, u64) {
+        let can_extend = |position: &LogPosition| {
+            position.base.is_some_and(|base| position.offset <= 2 * base + EXTRA_LOG_BYTES)
+                && states.iter().all(|it| it.log_length >= position.offset)
         };
-        let link = self.next.take().filter(can_extend).unwrap_or(Link {
+        let position = self.next.take().filter(can_extend).unwrap_or(LogPosition {
             log: number,
             offset: 0,
             base: None,
         });
-        (link, holdings.iter().filter_map(|it| it.current).min().unwrap_or(number))
+        (position, states.iter().filter_map(|it| it.current).min().unwrap_or(number))
     }
 
     /// All `bytes` of a checkpoint's pages were sent. Those of a refused one are still of use to the next.
-    pub(super) fn extend(&mut self, link: Link, bytes: u64, is_refused: bool) {
-        let offset = link.offset + bytes;
-        self.next =
-            Some(Link { offset, base: link.base.or((!is_refused).then_some(offset)), ..link });
+    pub(super) fn extend(&mut self, position: LogPosition, bytes: u64, is_refused: bool) {
+        let offset = position.offset + bytes;
+        self.next = Some(LogPosition {
+            offset,
+            base: position.base.or((!is_refused).then_some(offset)),
+            ..position
+        });
     }
 }

@@ -27,7 +27,7 @@ enum Step {
 
 /// A backup's answer to the request.
 #[derive(Serialize, Deserialize)]
-struct Holding {
+struct BackupState {
     /// The bytes that it has of the log in the request.
     log_length: u64,
     /// The number of its checkpoint, if that is of the epoch in the request.

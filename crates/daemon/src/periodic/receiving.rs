@@ -1,6 +1,6 @@
 //! A backup's side.
 
-use super::{Holding, Step};
+use super::{BackupState, Step};
 use crate::control::Answers;
 use crate::page_stream::read_piece;
 use crate::state::Host;
@@ -33,7 +33,7 @@ pub(crate) fn serve(
     };
     let (log_length, obstacle) =
         (periodic.log_length(offer.log), offer.folders.iter().find_map(obstacle));
-    answers.reply(Ok(Response::replication(&Holding { log_length, current, obstacle })))?;
+    answers.reply(Ok(Response::replication(&BackupState { log_length, current, obstacle })))?;
     let Step::Begin(stamp, mut offset) = wire::receive(socket)?.0 else {
         return Err(WireError::Closed);
     };

@@ -1,7 +1,7 @@
 //! The home's side: one thread for each run.
 
 use super::chain::Chain;
-use super::{Holding, Step, folders};
+use super::{BackupState, Step, folders};
 use crate::detached::Entry;
 use crate::page_stream::{self, PIECE};
 use crate::shim::PeriodicOrder;
@@ -149,7 +149,7 @@ impl Sender<'_> {
     }
 
     /// Connects to those. Also returns the container's epoch.
-    fn connect(&self) -> Result<(u64, Backups, Vec<Holding>), Failure> {
+    fn connect(&self) -> Result<(u64, Backups, Vec<BackupState>), Failure> {
         let (host, id) = (self.host, self.entry.id());
         let (epoch, nodes) = (host.own_placement(id)?.epoch, self.backups());
         let (folders, may_roll_back) = (folders(id, &self.settings), self.settings.rollback);
@@ -157,23 +157,23 @@ impl Sender<'_> {
         let connect = |node: &String| {
             let client = host.connect_to(node)?;
             client.set_patience(Some(BACKUP_TIMEOUT))?;
-            let holding: Holding =
+            let state: BackupState =
                 client.replication(ReplicationRequest::ReceivePeriodic(offer.clone()))?;
             let socket = client.into_stream();
             let timed = socket.set_write_timeout(Some(BACKUP_TIMEOUT));
-            timed.map(|()| (holding, socket)).map_err(|error| Failure::new(reason(&error)))
+            timed.map(|()| (state, socket)).map_err(|error| Failure::new(reason(&error)))
         };
-        let (mut backups, mut holdings) = (Backups::default(), Vec::new());
+        let (mut backups, mut states) = (Backups::default(), Vec::new());
         for (node, result) in nodes.iter().zip(dvs_pool::each(&nodes, connect)) {
             match result {
-                Ok((holding, socket)) => {
-                    holdings.push(holding);
+                Ok((state, socket)) => {
+                    states.push(state);
                     backups.connected.push((node.clone(), socket));
                 }
                 Err(failure) => backups.error = Some(format!("none was sent to {node}: {failure}")),
             }
         }
-        Ok((epoch, backups, holdings))
+        Ok((epoch, backups, states))
     }
 
     /// Makes one checkpoint. Returns its time in milliseconds, and what the user should know nevertheless.
@@ -187,17 +187,17 @@ impl Sender<'_> {
         let Served::Shim(shim) = self.host.home(&self.entry.name())? else {
             return Err(Failure::new("no shim serves it"));
         };
-        let (epoch, mut backups, holdings) = self.connect()?;
+        let (epoch, mut backups, states) = self.connect()?;
         self.last = dvs_sys::clock::real().cast_unsigned().max(self.last + 1);
         let (number, draft) = (self.last, self.store.draft(self.last));
-        let (link, oldest) = self.chain.begin(number, &holdings);
+        let (position, oldest) = self.chain.begin(number, &states);
         backups
-            .send(&Step::Begin(Stamp { epoch, number, log: link.log }, link.offset), &[])
+            .send(&Step::Begin(Stamp { epoch, number, log: position.log }, position.offset), &[])
             .map_err(failed)?;
         private_folder(&draft)?;
         let order = PeriodicOrder {
             folder: draft.clone(),
-            log_length: link.offset,
+            log_length: position.offset,
             savepoint: (number, oldest),
         };
         let forward = |piece: &[u8]| backups.send(&Step::Pages(piece.len()), piece);
@@ -207,7 +207,7 @@ impl Sender<'_> {
         let (sent, is_refused) =
             (sent.map_err(failed)?, saved.as_ref().is_err_and(|it| it.kind == ErrorKind::Conflict));
         if saved.is_ok() || is_refused {
-            self.chain.extend(link, sent, is_refused);
+            self.chain.extend(position, sent, is_refused);
         }
         saved?;
         let taken = dvs_sys::clock::real().cast_unsigned() / 1_000_000;
@@ -215,7 +215,7 @@ impl Sender<'_> {
             .commit(&self.store.draft_files(number))
             .and_then(|()| remove_tree(&draft))
             .map_err(failed)?;
-        let obstacle = holdings.into_iter().find_map(|it| it.obstacle);
+        let obstacle = states.into_iter().find_map(|it| it.obstacle);
         let obstacle =
             obstacle.map(|why| format!("the previous checkpoint had become unusable: {why}"));
         Ok((Some(taken), backups.error.or(obstacle)))

@@ -2,8 +2,8 @@
 //!
 //! Memory is a list of numbers with dirty flags. A log is a list of pages, which a checkpoint shares as a hard link does.
 
-use super::Holding;
-use super::chain::{Chain, SLACK};
+use super::BackupState;
+use super::chain::{Chain, EXTRA_LOG_BYTES};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::cell::{Cell, RefCell};
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 const PAGES: usize = 16;
-const PAGE_BYTES: u64 = SLACK / 8;
+const PAGE_BYTES: u64 = EXTRA_LOG_BYTES / 8;
 
 /// The number and content of each page. `None` is a hole.
 type Log = Rc<RefCell<Vec<Option<(usize, u64)>>>>;
@@ -46,7 +46,7 @@ impl World {
         let World { random, chain, memory, dirty, backups, history, increments } = self;
         let mut fails = || random.random_bool(faults);
         let mut connected = Vec::from_iter(backups.iter_mut().filter(|_| !fails()));
-        let holdings = Vec::from_iter(connected.iter().map(|it| Holding {
+        let states = Vec::from_iter(connected.iter().map(|it| BackupState {
             log_length: if it.log.0 == chain.log() {
                 it.log.1.borrow().len() as u64 * PAGE_BYTES
             } else {
@@ -55,20 +55,20 @@ impl World {
             current: it.current.as_ref().map(|it| it.number),
             obstacle: None,
         }));
-        let (link, oldest) = chain.begin(number, &holdings);
+        let (position, oldest) = chain.begin(number, &states);
         assert!(
-            holdings.iter().filter_map(|it| it.current).all(|it| it >= oldest),
+            states.iter().filter_map(|it| it.current).all(|it| it >= oldest),
             "a needed savepoint is dropped"
         );
-        if link.offset == 0 {
+        if position.offset == 0 {
             dirty.extend(0..PAGES);
         }
         let pages = std::mem::take(dirty);
-        let start = (link.offset / PAGE_BYTES) as usize;
+        let start = (position.offset / PAGE_BYTES) as usize;
         connected
             .iter_mut()
-            .filter(|it| it.log.0 != link.log)
-            .for_each(|it| it.log = (link.log, Log::default()));
+            .filter(|it| it.log.0 != position.log)
+            .for_each(|it| it.log = (position.log, Log::default()));
         for (index, page) in (start..).zip(&pages) {
             connected.retain(|_| !(fails() && fails()));
             for mut log in connected.iter().map(|it| it.log.1.borrow_mut()) {
@@ -82,7 +82,7 @@ impl World {
             return;
         }
         let is_refused = fails();
-        chain.extend(link, pages.len() as u64 * PAGE_BYTES, is_refused);
+        chain.extend(position, pages.len() as u64 * PAGE_BYTES, is_refused);
         history.insert(number, *memory);
         for backup in connected.into_iter().filter(|_| !is_refused && !fails()) {
             backup.current =
@@ -99,7 +99,8 @@ impl World {
             }
             assert_eq!(restored, self.history[number], "checkpoint {number}");
             assert!(
-                log.borrow().len() as u64 * PAGE_BYTES <= 3 * PAGES as u64 * PAGE_BYTES + SLACK,
+                log.borrow().len() as u64 * PAGE_BYTES
+                    <= 3 * PAGES as u64 * PAGE_BYTES + EXTRA_LOG_BYTES,
                 "the log is unbounded"
             );
         }
