@@ -1,6 +1,6 @@
 # shellcheck shell=bash source=/dev/null disable=SC2016,SC2154 # The guests expand their own variables; run sets here and top.
 # PostgreSQL under pgbench is backed up from another host and restored: first from a replicated volume into a plain
-# one, and in a full run back again.
+# one, and in a full run on from a bind mount and from the file server, and back again.
 . "$here/../failover/hosts.sh"
 make_base
 make_cluster 3
@@ -9,8 +9,8 @@ export PGHOST=10.77.0.1 PGDATABASE=postgres
 sql() { psql -qAt -v ON_ERROR_STOP=1 "$@"; }
 history() { sql -c 'select count(*) from pgbench_history'; }
 has_passed() { (($(history) > $1)); }
-serve() {
-    on 1 run -d --name db --nodes 1 --pull never --image postgres -v "$1:/data" -p 0.0.0.0:5432:5432
+serve() { # VOLUME [OPTION]
+    on 1 run -d --name db --nodes 1 "${@:2}" --pull never --image postgres -v "$1:/data" -p 0.0.0.0:5432:5432
     eventually sql -c 'select 1'
 }
 back_up() { # VOLUME [OPTION]: replaces the server with an archive of it
@@ -41,7 +41,13 @@ serve second
 verify
 
 if [ "$DVS_TEST_FULL" ]; then
+    holds '.[0].mounts | any(.path == "/data" and .served_by == "kernel")' on 1 inspect db
     back_up second
+    on 1 volume restore served -i second.tar
+    serve served --file-server
+    verify
+    back_up served --max-pause=0s
+    mv served.tar second.tar
 else
     on 1 rm -f db
     on 1 volume create small

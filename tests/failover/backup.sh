@@ -87,9 +87,16 @@ dvs rm -f w3
 echo '== a detached writer with a bind mount'
 write 4 -d -v big:/data --nodes 1 >/dev/null
 await_writer 4
-# A rootless file server stores the owners of an image's users.
-[ "$rootless" ] || holds '.[0].mounts | any(.path == "/data" and .served_by == "kernel")' dvs inspect w4
-[ "$rootless" ] || says 125 'the writes of container w4 cannot be followed' dvs volume backup big -o big.tar --max-pause 0s
+if [ "$rootless" ]; then
+    # The file server stores the owners of an image's users, so only a container on the host image gets a bind mount.
+    check 0s 1 2 4
+    dvs rm -f w4
+    rm "$DVS_STATE_DIR/volumes/big/z4"
+    dvs run -d --name w4 --nodes 1 -v big:/data -w /data -- sh -c "$count" 4 >/dev/null
+    await_writer 4
+fi
+holds '.[0].mounts | any(.path == "/data" and .served_by == "kernel")' dvs inspect w4
+says 125 'the writes of container w4 cannot be followed' dvs volume backup big -o big.tar --max-pause 0s
 check 1m 1 2 4
 if [ -z "$rootless" ]; then
     echo '== the daemon restarts during the pause'

@@ -167,9 +167,12 @@ held_locks() {
         dvs start --checkpoint saved it >/dev/null
         same "$(dvs run -v locked:/data sh -c 'flock -n /data/lock true || echo held')" held
         dvs kill it >/dev/null; dvs wait it >/dev/null
-        dvs run -v locked:/data flock /data/lock sh -c 'echo two >>/data/file'
-        same "$(dvs start --checkpoint saved it 2>&1 | grep -c 'locked /data/lock, and files in that folder have changed')" 1
-        dvs start --checkpoint saved --ignore-changes it >/dev/null
+        for changed in file lock; do
+            dvs run -v locked:/data flock /data/lock sh -c "echo two >>/data/$changed"
+            same "$(dvs start --checkpoint saved it 2>&1 | grep -c 'locked /data/lock, and files in that folder have changed')" 1
+            dvs start --checkpoint saved --ignore-changes it >/dev/null
+            dvs checkpoint rm saved >/dev/null; dvs checkpoint create it saved >/dev/null
+        done
         dvs rm -f it >/dev/null; dvs checkpoint rm saved >/dev/null
     done
 }
