@@ -21,6 +21,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 PAUSE_SECONDS = 0.05
+# A connection survives moves, and `dvs node drain --wait` waits for its end.
+CONNECTION_SECONDS = 5
 KEPT_FILES = 16
 # The slots spread over several of replication's 64 KiB chunks.
 SLOT_OFFSETS = range(0, 140_000, 20_000)
@@ -33,12 +35,13 @@ def record(number: int) -> str:
 
 
 class Connection:
-    """One run of the writer, or the part of it between two moves."""
+    """A part of one run of the writer."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
         self.host: str = writer.get_extra_info("peername")[0]
         self.is_superseded = False
+        self.deadline = time.monotonic() + CONNECTION_SECONDS
 
     def log(self, message: str) -> None:
         print(time.strftime("%T", time.gmtime()), self.host, message, flush=True)
@@ -166,6 +169,8 @@ class Ledger:
             if await self.write_each_kind(connection) and is_requested:
                 AUDIT_REQUEST.unlink(missing_ok=True)
                 is_requested = False
+            if time.monotonic() > connection.deadline:
+                raise EOFError
 
     async def write_each_kind(self, connection: Connection) -> bool:
         """Returns whether all writes succeeded."""

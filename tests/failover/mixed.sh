@@ -1,6 +1,7 @@
 # shellcheck shell=bash source=/dev/null disable=SC2016,SC2154 # jq and the guests expand their own variables; run sets here and top.
 # Seeded faults, one or two in a round, hit a writing container, a job and an idle volume on hosts with their own disks.
 # Both containers have periodic checkpoints, and the job checks that its memory and files are of one instant.
+# A batch with --retry-lost spans the hosts during each round, and must succeed unless its home has a fault.
 # After each round the cluster must be healthy within a minute, and hold every write that ledger.py saw acknowledged.
 #   DVS_SEED               chooses the faults. An even seed uses four hosts, an odd one five
 #   DVS_TEST_FAULTS        their number: 200 in a full run, and otherwise 5
@@ -43,7 +44,7 @@ show_faults() {
 #   reverted   has lost the end of its consensus log, or all of it
 #   wiped      must join again
 # `undo` holds the commands that lift the other faults, and `finally` the operator's commands that need a majority.
-begin_round() { touched=() off=() destroyed=() reverted=() wiped=() undo=() finally=() is_damaged=''; }
+begin_round() { touched=() off=() destroyed=() reverted=() wiped=() undo=() finally=() is_damaged='' batch_home=''; }
 except() { # HOST...: prints the other hosts
     local host
     for host in "${hosts[@]}"; do [[ " $* " = *" $host "* ]] || echo "$host"; done
@@ -129,6 +130,30 @@ operate() {
     return 1
 }
 
+# Each job records its pid and waits for the end of the round.
+start_batch() {
+    batch_home=$(first_except "${touched[@]}")
+    rm -rf batch && mkdir batch
+    (cd batch && on "$batch_home" run --name batch --place spread --retry-lost 4 -- sh -c 'seq 5 | xargs -n1 -P5 sh -c "$0" | sort' \
+        'echo $$ >>started$0; until [ -e end ]; do sleep 1; done; echo $0' >result 2>errors) &
+    batch=$!
+    eventually has_batch_started
+}
+has_batch_started() { cat batch/started{1..5}; }
+finish_batch() {
+    touch batch/end
+    if [[ " ${touched[*]} " = *" $batch_home "* ]]; then
+        ask "$batch_home" rm -f batch >/dev/null 2>&1 || true
+        wait "$batch" || true
+        return
+    fi
+    await 'the batch has not ended' test ! -e "/proc/$batch"
+    wait "$batch" || die "the batch failed: $(<batch/errors)"
+    prints '1 2 3 4 5' cat batch/result
+    [ "$(sort -u batch/started* | wc -l)" = 5 ] || die 'a job of the batch has changed its pid'
+    note "  the batch has started $(($(cat batch/started* | wc -l) - 5)) jobs again"
+}
+
 inject() { # uses kind, role, peer_role, scope and variant
     local first
     survey
@@ -140,6 +165,7 @@ inject() { # uses kind, role, peer_role, scope and variant
             note "$kind: n$first ($role) and n$victim ($peer_role)" ;;
         *) choose "$role"; note "$kind: n$victim ($role)" ;;
     esac
+    if ((is_first && ${#touched[@]})); then start_batch; fi
     case $kind in
         power) cut_power "$victim" ;;
         power-two) cut_power "$first" "$victim" ;;
@@ -152,8 +178,7 @@ inject() { # uses kind, role, peer_role, scope and variant
         full) fill_disk "$victim"; undo+=("attach_disk $victim" "free_disk $victim") ;;
         hang) hang_disk "$victim"; undo+=("resume_disk $victim") ;;
         drain)
-            # The writer never closes its connection, for which --wait would wait.
-            if operate node drain --migrate "n$victim"; then cut_power "$victim"; fi
+            if operate node drain --migrate --wait "n$victim"; then cut_power "$victim"; fi
             finally+=("node resume n$victim") ;;
         node-restart) witness=$victim operate node restart "n$victim" || true ;;
         restart) operate restart db || finally+=('start db') ;;
@@ -272,6 +297,7 @@ for ((round = 1; injected < wanted; round++)); do
     if ((${#undo[@]} || (${#off[@]} && ${#off[@]} < host_count))); then note "  lifted in $hold s"; sleep "$hold"; fi
     lift
     verify
+    if [ "$batch_home" ]; then finish_batch; fi
     if ((${#destroyed[@]} || round % 5 == 0 || injected == wanted)); then compare_copies; fi
 done
 on 1 load -q <writer.tar >/dev/null # Host 1 may have been wiped.
