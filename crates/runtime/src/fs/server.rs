@@ -151,8 +151,8 @@ impl FileService {
     }
 
     /// The paths and inode numbers of the files in `open`, and of others that programs have used.
-    pub(crate) fn inode_numbers(&self, open: &[u64]) -> Vec<(PathBuf, u64)> {
-        self.server().map(|server| server.inode_numbers(open)).unwrap_or_default()
+    pub(crate) fn inode_numbers(&self) -> Vec<(PathBuf, u64)> {
+        self.server().map(|server| server.inode_numbers()).unwrap_or_default()
     }
 
     /// Whether what is known of the image is as it was at a time.

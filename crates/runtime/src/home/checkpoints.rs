@@ -114,7 +114,7 @@ impl Home {
                 } else {
                     draft.omit_files().map(|()| None)?
                 };
-                let numbers = self.files.inode_numbers(&self.part.personality.open_inodes());
+                let numbers = self.files.inode_numbers();
                 draft.store_inode_numbers(&numbers)?;
                 if let Some(tree) = self.files.server().as_ref().and_then(|it| it.any_host_tree()) {
                     // A moving home takes its volumes along.

@@ -205,6 +205,27 @@ fn a_container_of_one_node_keeps_its_inode_numbers_and_change_times() {
 }
 
 #[test]
+fn many_files_keep_their_numbers_while_they_are_unused_between_restores() {
+    needs_containers!();
+    let cluster = Cluster::new("2");
+    let script = "mkdir -p a/b; cd a/b; seq 17000 | xargs touch; mkdir /tmp/made; exec sleep 1000";
+    start_movable(&cluster, "--nodes=1", script);
+    let exec = |line: &str| cluster.0.output(&["exec", "it", "--", "sh", "-c", line]);
+    eventually("the guest has made its files", || exec("test -d /tmp/made").code == 0);
+    let numbers =
+        |top| exec(&format!("cd /tmp/{top}; find b -printf '%p %i %C@\\n' | sort | cksum"));
+    let before = numbers("a").good().to_owned();
+    cluster.good(&["checkpoint", "create", "it", "one"]);
+    cluster.good(&["start", "--checkpoint", "one", "it"]);
+    exec("mv /tmp/a /tmp/renamed").good();
+    cluster.good(&["migrate", "it", "--to", "n2"]);
+    assert_eq!(numbers("renamed").good(), before);
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.good(&["checkpoint", "rm", "one"]);
+    cluster.end();
+}
+
+#[test]
 fn orphans_keep_their_parent_group_and_session() {
     needs_containers!();
     let cluster = Cluster::new("1");

@@ -157,8 +157,8 @@ impl FileServer {
 
     /// See [`Tree::inode_numbers`].
     #[must_use]
-    pub fn inode_numbers(&self, open: &[u64]) -> Vec<(std::path::PathBuf, u64)> {
-        self.shared.tree.inode_numbers(open)
+    pub fn inode_numbers(&self) -> Vec<(std::path::PathBuf, u64)> {
+        self.shared.tree.inode_numbers()
     }
 
     /// Serves clients below level 5, which keep their clean pages while another client holds a file's token.

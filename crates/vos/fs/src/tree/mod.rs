@@ -394,8 +394,8 @@ pub trait Tree: Send + Sync {
     fn place(&self, _inode: InodeId) -> Option<(InodeId, Vec<u8>)> {
         None
     }
-    /// The paths and numbers of the files and directories in `open`, and of other known ones, preferring those that were written.
-    fn inode_numbers(&self, _open: &[u64]) -> Vec<(std::path::PathBuf, u64)> {
+    /// The paths and numbers of the files and directories that clients have used.
+    fn inode_numbers(&self) -> Vec<(std::path::PathBuf, u64)> {
         Vec::new()
     }
     /// Whether [`Tree::outside_changes`] can tell of something.

@@ -232,23 +232,6 @@ impl Personality {
         }
     }
 
-    /// The inode numbers of all files that this node's processes have open.
-    #[must_use]
-    pub fn open_inodes(&self) -> Vec<u64> {
-        let inode = |entry: std::fs::DirEntry| {
-            let info = std::fs::read_to_string(entry.path()).ok()?;
-            info.lines().find_map(|line| line.strip_prefix("ino:")?.trim().parse::<u64>().ok())
-        };
-        let of_process = |(process, _): (u32, u32)| {
-            std::fs::read_dir(format!("/proc/{process}/fdinfo"))
-                .into_iter()
-                .flatten()
-                .flatten()
-                .filter_map(inode)
-        };
-        self.launcher.processes().into_iter().flat_map(of_process).collect()
-    }
-
     fn save_trees(
         &self,
         (roots, is_retry): (&[u32], bool),

@@ -190,7 +190,9 @@ impl Personality {
         if file.path.starts_with(b"pipe:") {
             let is_input = file.flags & libc::O_ACCMODE == libc::O_RDONLY;
             if is_input && pipe::available(&file.fd)? > 0 {
-                return Err(Error::Busy("it has input that it has not read yet".into()));
+                return Err(Error::Busy(
+                    "it has input that it has not read yet; try again when it has caught up".into(),
+                ));
             }
             return Ok(Stored::Standard(if is_input { 0 } else { 1 + u8::from(file.number == 2) }));
         }

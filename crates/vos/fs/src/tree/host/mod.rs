@@ -461,8 +461,8 @@ impl Tree for HostTree {
         Some((InodeId { number: parent, generation: 0 }, name))
     }
 
-    fn inode_numbers(&self, open: &[u64]) -> Vec<(std::path::PathBuf, u64)> {
-        self.list_numbers(open)
+    fn inode_numbers(&self) -> Vec<(std::path::PathBuf, u64)> {
+        self.list_numbers()
     }
 
     fn watches(&self) -> bool {

@@ -176,6 +176,9 @@ pub(super) struct Table {
     /// Numbers that came from another tree. No other file may derive one of them.
     #[serde(skip)]
     reserved: HashSet<u64>,
+    /// The places of the forgotten files and directories in `numbers`. A program may still remember their numbers.
+    #[serde(skip)]
+    forgotten: HashMap<u64, Place>,
     /// Files that exist no longer.
     #[serde(skip)]
     dead: Vec<Dead>,
@@ -201,6 +204,16 @@ impl Table {
         self.records.values()
     }
 
+    /// The numbers of the files and directories that were known, and still have a name.
+    pub(super) fn forgotten(&self) -> impl Iterator<Item = u64> {
+        self.forgotten.keys().copied()
+    }
+
+    /// The place of a known or forgotten object.
+    pub(super) fn place_of(&self, number: u64) -> Option<&Place> {
+        self.records.get(&number).map_or(self.forgotten.get(&number), |it| it.place.as_ref())
+    }
+
     /// The number of a backing file, for a listing.
     pub(super) fn number(&mut self, region: usize, key: Key) -> u64 {
         if let Some(number) = self.numbers.get(&(region, key)) {
@@ -209,6 +222,7 @@ impl Table {
         if self.numbers.len() >= MAX_NUMBERS {
             let records = &self.records;
             self.numbers.retain(|_, number| records.contains_key(number));
+            self.forgotten.clear();
         }
         let mut number = stable_number(region, &key);
         while number <= ROOT.number
@@ -273,6 +287,8 @@ impl Table {
             {
                 self.numbers.insert((old.region, key), number);
             }
+            let place = self.forgotten.remove(&old.number);
+            self.forgotten.extend(place.map(|place| (number, place)));
         }
     }
 
@@ -381,6 +397,7 @@ impl Table {
             used: true,
         };
         self.records.insert(number, record);
+        self.forgotten.remove(&number);
         self.note(number);
         self.set_place(number, place);
     }
@@ -673,7 +690,10 @@ impl Table {
                     self.dead.push((key, record.upper_fd.clone()));
                 }
             }
-            let Some((parent, _)) = record.place else { return };
+            let Some((parent, name)) = record.place else { return };
+            if !record.gone && [libc::S_IFREG, libc::S_IFDIR].contains(&record.kind) {
+                self.forgotten.insert(number, (parent, name));
+            }
             let Some(parent_record) = self.records.get_mut(&parent) else { return };
             parent_record.children = parent_record.children.saturating_sub(1);
             number = parent;

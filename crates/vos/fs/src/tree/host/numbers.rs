@@ -16,9 +16,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Most files that are carried without being open. Each costs a lookup while the container is frozen.
-const MAX_CLOSED: usize = 16_384;
-
 /// The change time of a file in the original tree. It applies to a copy with the same size and modification time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeTime {
@@ -32,36 +29,36 @@ fn is_carried(record: &Record) -> bool {
     [libc::S_IFREG, libc::S_IFDIR].contains(&record.kind) && record.number != ROOT.number
 }
 
-fn path_of(table: &Table, record: &Record) -> Option<PathBuf> {
-    let (mut names, mut at) = (Vec::new(), record);
-    while at.number != ROOT.number && names.len() < MAX_DEPTH {
-        let (parent, name) = at.place.as_ref()?;
+fn path_of(table: &Table, mut number: u64) -> Option<PathBuf> {
+    let mut names = Vec::new();
+    while number != ROOT.number && names.len() < MAX_DEPTH {
+        let (parent, name) = table.place_of(number)?;
         names.push(OsStr::from_bytes(name));
-        at = table.get(InodeId { number: *parent, generation: 0 }).ok()?;
+        number = *parent;
     }
-    (at.number == ROOT.number).then(|| Path::new("/").join(PathBuf::from_iter(names.iter().rev())))
+    (number == ROOT.number).then(|| Path::new("/").join(PathBuf::from_iter(names.iter().rev())))
 }
 
 impl HostTree {
     /// Implements [`Tree::inode_numbers`].
-    pub(super) fn list_numbers(&self, open: &[u64]) -> Vec<(PathBuf, u64)> {
-        let (table, open) = (self.table(), std::collections::HashSet::<&u64>::from_iter(open));
-        let is_open = |it: &Record| open.contains(&it.number) || table.is_open(it.number);
-        let mut files = Vec::from_iter(table.all().filter(|it| is_carried(it)));
-        files.sort_by_key(|it| (!is_open(it), it.kind != libc::S_IFDIR, it.upper.is_none()));
-        files.truncate(files.partition_point(|it| is_open(it)) + MAX_CLOSED);
-        files.into_iter().filter_map(|it| Some((path_of(&table, it)?, it.number))).collect()
+    pub(super) fn list_numbers(&self) -> Vec<(PathBuf, u64)> {
+        let table = self.table();
+        let known = table.all().filter(|it| is_carried(it)).map(|it| it.number);
+        known.chain(table.forgotten()).filter_map(|it| Some((path_of(&table, it)?, it))).collect()
     }
 
     /// The change times of the files that [`Tree::inode_numbers`] has listed. Those in shares are left out unless
     /// `with_shares`, because others may change them before the copy is used.
     #[must_use]
     pub fn change_times(&self, files: &[(PathBuf, u64)], with_shares: bool) -> Vec<ChangeTime> {
-        let describe = |&(_, number): &(PathBuf, u64)| {
-            let record = self.record(InodeId { number, generation: 0 }).ok();
-            let record = record.filter(|it| with_shares || it.region == super::places::REGION)?;
-            let Attributes { size, modified, changed, .. } = self.found(&record).ok()?.attributes;
-            Some(ChangeTime { number, size, modified, changed })
+        let is_wanted = |it: &Record| with_shares || it.region == super::places::REGION;
+        let describe = |(path, number): &(PathBuf, u64)| {
+            let Attributes { size, modified, changed, .. } =
+                match self.record(InodeId { number: *number, generation: 0 }) {
+                    Ok(record) => self.found(&Some(record).filter(is_wanted)?).ok()?.attributes,
+                    Err(_) => self.unreferenced_record(path).filter(|it| is_wanted(&it.0))?.1,
+                };
+            Some(ChangeTime { number: *number, size, modified, changed })
         };
         files.iter().filter_map(describe).collect()
     }
@@ -71,6 +68,9 @@ impl HostTree {
         let mut free = self.table().reserve_numbers(files.iter().map(|(_, number)| *number));
         let times = HashMap::<_, _>::from_iter(times.iter().map(|it| (it.number, it)));
         let mut replaced = HashMap::new();
+        // A file's place names the number of its directory, so that comes first.
+        let mut files = Vec::from_iter(files);
+        files.sort_by_key(|(path, _)| path.as_os_str().len());
         for (path, number) in files {
             let Some((record, now)) = self.unreferenced_record(path).filter(|it| is_carried(&it.0))
             else {
