@@ -15,9 +15,9 @@ use std::collections::HashMap;
 /// Prefixes of the extended attributes that programs set. They are not saved.
 const EXTENDED_ATTRIBUTES: [&[u8]; 3] = [b"user.", b"system.posix_acl", b"security.capability"];
 
-/// One name for each saved file, by device and inode number.
+/// One name for each saved file and its change time, by device and inode number.
 #[derive(Debug, Clone, Default)]
-pub struct Archive(pub(crate) HashMap<(Device, u64), ByteBuf>);
+pub struct Archive(pub(crate) HashMap<(Device, u64), (ByteBuf, [u64; 2])>);
 
 enum Visit {
     Enter(Vec<u8>),
@@ -58,7 +58,7 @@ impl Archive {
     ) -> Result<Vec<Visit>> {
         let name = helper.put_string(path)?;
         syscall!(helper, SYS_lstat, name, DATA)?;
-        let stat: [u64; 13] = helper.words(DATA)?;
+        let [stat @ .., seconds, nanoseconds] = helper.words::<15>(DATA)?;
         let ([device, inode, .., size], kind) =
             ([stat[0], stat[1], stat[6]], stat[3] as u32 & libc::S_IFMT);
         let is_top = top.is_none();
@@ -75,10 +75,10 @@ impl Archive {
         }
         let create = |kind| Instruction::CreateName(path.to_vec().into(), kind).send(sink);
         let key = ((libc::major(device), libc::minor(device)), inode);
-        if let Some(first) = self.0.get(&key).filter(|_| kind != libc::S_IFDIR) {
+        if let Some((first, _)) = self.0.get(&key).filter(|_| kind != libc::S_IFDIR) {
             return create(NameKind::HardLink(first.clone())).map(|()| Vec::new());
         }
-        self.0.insert(key, path.to_vec().into());
+        self.0.insert(key, (path.to_vec().into(), [seconds, nanoseconds]));
         let (attributes, is_link) = (ObjectAttributes::of(&stat), kind == libc::S_IFLNK);
         let mut visits = vec![Visit::Leave(Instruction::SetAttributes {
             path: path.to_vec().into(),

@@ -15,14 +15,15 @@ pub const TRANSLATION: u64 = AREA.start + 0x100;
 pub const TABLE: u64 = AREA.start + 0x600;
 /// The length of [`code`]. Two words must follow it: the addresses of the original instruction and of the next one.
 pub const LENGTH: usize = 0x100;
-/// The bytes of a table entry: device, new device, inode, new inode, and the bits of the mode to invert.
-/// They are at the offsets 0, 4, 8, 16 and 24. Probing is linear, does not wrap, and ends at the device 0.
-pub const ENTRY_LENGTH: usize = 32;
+/// The bytes of a table entry. Its words are: the device and the new device; the inode; the new inode; the bits of the
+/// mode to invert; a change time in seconds and nanoseconds; and the time that replaces it.
+/// Probing is linear, does not wrap, and ends at the device 0.
+pub const ENTRY_LENGTH: usize = 64;
 /// The inode of an entry that translates a device. The lookup of a file uses the translated device.
 pub const ANY_INODE: u64 = u64::MAX;
 
 const TRANSLATION_LENGTH: usize = 0x300;
-const STATX_ENTRY: u64 = 0x140;
+const STATX_ENTRY: u64 = 0x160;
 const HASH_FACTOR: u32 = 0x61c8_8647;
 
 std::arch::global_asm!(
@@ -64,8 +65,8 @@ std::arch::global_asm!(
     "mov eax, 0",
     "jmp rcx",
     ".endm",
-    // Translates the device `edx`, and the inode and mode in the result.
-    ".macro dvs_translate inode, mode",
+    // Translates the device `edx`, and the inode, mode and change time in the result.
+    ".macro dvs_translate inode, mode, changed",
     "or rsi, -1",
     "dvs_find_entry 3f",
     "mov edx, [rcx + 4]",
@@ -74,8 +75,18 @@ std::arch::global_asm!(
     "mov edx, [rcx + 4]",
     "mov rsi, [rcx + 16]",
     "mov [r11 + \\inode], rsi",
-    "mov ecx, [rcx + 24]",
-    "xor [r11 + \\mode], cx",
+    "mov esi, [rcx + 24]",
+    "xor [r11 + \\mode], si",
+    "mov rsi, [rcx + 32]",
+    "cmp [r11 + \\changed], rsi",
+    "jne 4f",
+    "mov esi, [rcx + 40]",
+    "cmp [r11 + \\changed + 8], esi",
+    "jne 4f",
+    "mov rsi, [rcx + 48]",
+    "mov [r11 + \\changed], rsi",
+    "mov esi, [rcx + 56]",
+    "mov [r11 + \\changed + 8], esi",
     "4:",
     ".endm",
     ".pushsection .rodata.dvs_stat_stub, \"a\"",
@@ -84,7 +95,7 @@ std::arch::global_asm!(
     "dvs_stat_translation:",
     "dvs_save_registers 120",
     "mov edx, [r11]",
-    "dvs_translate 8, 24",
+    "dvs_translate 8, 24, 104",
     "mov [r11], rdx",
     "dvs_return 120",
     // `struct statx` has the major and minor number at 136 and 140.
@@ -97,7 +108,7 @@ std::arch::global_asm!(
     "or edx, [r11 + 136]",
     "shl edx, 8",
     "mov dl, sil",
-    "dvs_translate 32, 28",
+    "dvs_translate 32, 28, 96",
     "mov esi, edx",
     "shr esi, 8",
     "and esi, 0xfff",

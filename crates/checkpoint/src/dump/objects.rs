@@ -87,7 +87,7 @@ impl<'a> Objects<'a> {
         let other_name = self.dumper.archive.0.get(&key);
         image
             .supplements
-            .extend(other_name.map(|path| Supplement::ObjectPath(index, path.clone())));
+            .extend(other_name.map(|(path, _)| Supplement::ObjectPath(index, path.clone())));
         let size = if other_name.is_some() { 0 } else { size };
         let is_streamed = size
             > MAX_OBJECT_BYTES

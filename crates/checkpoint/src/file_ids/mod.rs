@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use table::{FileId, Replacement, Table};
 
-/// Most files in the tmpfs mounts of a checkpoint. Each takes 128 bytes in every restored process.
+/// Most files in the tmpfs mounts of a checkpoint. Each takes up to 256 bytes in every restored process.
 const MAX_ARCHIVED_FILES: usize = 1 << 16;
 
 /// How the destination finds a file. The index is that of a process.
@@ -30,7 +30,7 @@ enum Locator {
     Descriptor(usize, i32),
     /// The same for an external file.
     External(usize, i32),
-    /// A file in the [`Archive`], whose id has no kind.
+    /// A file in the [`Archive`], whose id has a change time and no kind.
     Archived(ByteBuf),
     /// The file of a Unix socket, which is bound again after the commit.
     SocketFile(usize, ByteBuf),
@@ -47,12 +47,15 @@ impl Locator {
         };
         let tracee = tracees.get(process).ok_or_else(|| failed("a file has no process"))?;
         let flags = libc::AT_EMPTY_PATH | libc::AT_SYMLINK_NOFOLLOW | libc::AT_STATX_DONT_SYNC;
-        let mask = libc::STATX_TYPE | libc::STATX_INO;
+        let mask = libc::STATX_TYPE | libc::STATX_INO | libc::STATX_CTIME;
         syscall!(tracee, SYS_statx, number, tracee.put_string(path)?, flags, mask, DATA)?;
-        let [_, _, _, group_and_mode, inode, .., device] = tracee.words::<18>(DATA)?;
-        let has_kind = !matches!(self, Locator::Archived(_));
-        let kind = if has_kind { (group_and_mode >> 32) as u32 & libc::S_IFMT } else { 0 };
-        Ok(FileId { device: encode((device as u32, (device >> 32) as u32)), inode, kind })
+        let [_, _, _, group_and_mode, inode, .., seconds, nanoseconds, _, _, _, device] =
+            tracee.words::<18>(DATA)?;
+        let (kind, changed) = match self {
+            Locator::Archived(_) => (0, [seconds, nanoseconds & 0xffff_ffff]),
+            _ => ((group_and_mode >> 32) as u32 & libc::S_IFMT, [0; 2]),
+        };
+        Ok(FileId { device: encode((device as u32, (device >> 32) as u32)), inode, kind, changed })
     }
 }
 
@@ -101,10 +104,12 @@ impl FileIds {
         }
         let tracees = Vec::from_iter(tracees);
         let read = |locator: Locator| locator.read(&tracees).map(|id| (locator, id));
-        let mut files = locators.into_iter().map(read).collect::<Result<Vec<_>>>()?;
-        files.extend(archive.0.iter().map(|(&(device, inode), path)| {
-            (Locator::Archived(path.clone()), FileId { device: encode(device), inode, kind: 0 })
-        }));
+        let archived = archive.0.iter().map(|(&(device, inode), (path, changed))| {
+            let id = FileId { device: encode(device), inode, kind: 0, changed: *changed };
+            Ok((Locator::Archived(path.clone()), id))
+        });
+        // The first entry of a file counts.
+        let files = archived.chain(locators.into_iter().map(read)).collect::<Result<_>>()?;
         let devices = mounts.by_path.iter().map(|(path, device)| (path.clone(), encode(*device)));
         Ok(FileIds { devices: devices.collect(), files })
     }

@@ -14,6 +14,27 @@ pub(super) struct FileId {
     pub(super) inode: u64,
     /// The `S_IFMT` bits. In a [`Table`], those that differ.
     pub(super) kind: u32,
+    /// Seconds and nanoseconds; zero unless a restore recreates the file under its name.
+    pub(super) changed: [u64; 2],
+}
+
+impl FileId {
+    fn new(device: u32, inode: u64) -> FileId {
+        FileId { device, inode, kind: 0, changed: [0; 2] }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Entry {
+    shown: FileId,
+    /// The change time of `shown` applies while the file has this one.
+    changed: [u64; 2],
+}
+
+impl Entry {
+    fn new(device: u32, inode: u64) -> Entry {
+        Entry { shown: FileId::new(device, inode), changed: [0; 2] }
+    }
 }
 
 /// A file whose id must not change.
@@ -27,7 +48,7 @@ pub(super) struct Replacement {
 
 /// By device and inode; see [`stat_stub::ENTRY_LENGTH`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Table(BTreeMap<(u32, u64), FileId>);
+pub(super) struct Table(BTreeMap<(u32, u64), Entry>);
 
 impl Table {
     /// `devices` are pairs of an actual and a known number, the root's first. Another device or file that has a known
@@ -35,7 +56,7 @@ impl Table {
     pub(super) fn new(devices: &[(u32, u32)], files: &[Replacement]) -> Table {
         let (mut table, root) = (Table::default(), devices.first().map(|it| it.1));
         let of_files = files.iter().map(|it| (it.actual.device, it.known.device));
-        let whole = |device| FileId { device, inode: ANY_INODE, kind: 0 };
+        let whole = |device| Entry::new(device, ANY_INODE);
         let mut known = BTreeSet::new();
         for (actual, device) in devices.iter().copied().chain(of_files) {
             if !table.0.contains_key(&(actual, ANY_INODE)) && known.insert(device) {
@@ -48,7 +69,8 @@ impl Table {
         }
         for Replacement { actual, known, .. } in files {
             let key = (table.device(actual.device), actual.inode);
-            table.0.entry(key).or_insert(FileId { kind: actual.kind ^ known.kind, ..*known });
+            let shown = FileId { kind: actual.kind ^ known.kind, ..*known };
+            table.0.entry(key).or_insert(Entry { shown, changed: actual.changed });
         }
         let mut taken =
             BTreeSet::from_iter(files.iter().map(|it| (it.known.device, it.known.inode)));
@@ -58,22 +80,26 @@ impl Table {
                 while !taken.insert((device, inode)) {
                     inode = inode.wrapping_add(1 << 32);
                 }
-                FileId { device, inode, kind: 0 }
+                Entry::new(device, inode)
             });
         }
-        table.0.retain(|&(device, inode), it| *it != FileId { device, inode, kind: 0 });
+        table.0.retain(|&(device, inode), it| *it != Entry::new(device, inode));
         table
     }
 
     pub(super) fn device(&self, actual: u32) -> u32 {
-        self.0.get(&(actual, ANY_INODE)).map_or(actual, |it| it.device)
+        self.0.get(&(actual, ANY_INODE)).map_or(actual, |it| it.shown.device)
     }
 
     /// What the stubs make of an id.
     pub(super) fn translate(&self, actual: FileId) -> FileId {
         let device = self.device(actual.device);
         match self.0.get(&(device, actual.inode)) {
-            Some(entry) => FileId { kind: actual.kind ^ entry.kind, ..*entry },
+            Some(Entry { shown, changed }) => {
+                let changed =
+                    if *changed == actual.changed { shown.changed } else { actual.changed };
+                FileId { kind: actual.kind ^ shown.kind, changed, ..*shown }
+            }
             None => FileId { device, ..actual },
         }
     }
@@ -83,14 +109,16 @@ impl Table {
         const EMPTY: [u8; ENTRY_LENGTH] = [0; ENTRY_LENGTH];
         let buckets = 2 * self.0.len() + 1;
         let mut entries = vec![EMPTY; buckets + 1];
-        for (&(device, inode), to) in &self.0 {
+        for (&(device, inode), Entry { shown: to, changed }) in &self.0 {
             let mut at = stat_stub::bucket(device, inode, buckets as u32);
             while entries[at] != EMPTY {
                 at += 1;
             }
-            let words =
+            let id =
                 [u64::from(device) | u64::from(to.device) << 32, inode, to.inode, to.kind.into()];
-            entries[at].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+            let words = [&id[..], changed, &to.changed].concat();
+            entries[at]
+                .copy_from_slice(&Vec::from_iter(words.into_iter().flat_map(u64::to_le_bytes)));
             entries.resize(entries.len().max(at + 2), EMPTY);
         }
         (entries.into_flattened(), buckets as u32)
@@ -98,9 +126,15 @@ impl Table {
 
     pub(super) fn decode(bytes: &[u8]) -> Table {
         let words = Vec::from_iter(bytes.as_chunks().0.iter().map(|it| u64::from_le_bytes(*it)));
-        let entry = |&[devices, key, inode, kind]: &[u64; 4]| {
-            let to = FileId { device: (devices >> 32) as u32, inode, kind: kind as u32 };
-            (devices as u32 != 0).then_some(((devices as u32, key), to))
+        let entry = |&[devices, key, inode, kind, a, b, c, d]: &[u64; 8]| {
+            let shown = FileId {
+                device: (devices >> 32) as u32,
+                inode,
+                kind: kind as u32,
+                changed: [c, d],
+            };
+            (devices as u32 != 0)
+                .then_some(((devices as u32, key), Entry { shown, changed: [a, b] }))
         };
         Table(words.as_chunks().0.iter().filter_map(entry).collect())
     }
@@ -113,7 +147,7 @@ mod tests {
     use rand::{Rng, SeedableRng, rngs::StdRng};
 
     const fn id(device: u32, inode: u64) -> FileId {
-        FileId { device, inode, kind: libc::S_IFREG }
+        FileId { device, inode, kind: libc::S_IFREG, changed: [0; 2] }
     }
 
     #[test]

@@ -313,14 +313,18 @@ def tmpfs_files_keep_their_inode_numbers():
     database = sqlite3.connect('/scratch/database', isolation_level=None)
     database.execute('create table turns(node)')
     before = list(map(identity, paths[1::2]))
+    opened = open(paths[1])
+    changed = os.stat(paths[1]).st_ctime_ns
     for _ in range(2):
         move('checkpoint')
         database.execute('insert into turns values(1)')
-        same(list(map(identity, paths[1::2])), before)
+        same((list(map(identity, paths[1::2])), os.fstat(opened.fileno()).st_ctime_ns), (before, changed))
         for path in paths[::2]:
             open(path, 'w').close()
         found = set(map(identity, paths))
         same((len(found), {it[0] for it in found}), (len(paths), {before[0][0]}))
+    os.chmod(paths[1], 0o600)
+    assert os.stat(paths[1]).st_ctime_ns > changed
     same(database.execute('select count(*) from turns').fetchone(), (2,))
     for path in *paths, '/scratch/database':
         os.unlink(path)
