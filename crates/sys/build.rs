@@ -5,6 +5,12 @@ use std::process::Command;
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
+    let target = ["ARCH", "OS"]
+        .map(|it| std::env::var(format!("CARGO_CFG_TARGET_{it}")).unwrap_or_default());
+    if target != ["x86_64", "linux"] {
+        // All other crates of DVS depend on this one, so Cargo reports no further error.
+        return println!("cargo::error=DVS runs only on x86-64 Linux, not on {}", target.join(" "));
+    }
     compile("ghost");
     compile("reaper");
 }
