@@ -83,6 +83,7 @@ fn let_go_of_standard() -> io::Result<()> {
 
 fn prepare(folders: &Folders, begin: &Begin) -> Result<(DaemonConfig, Inherited), Failure> {
     dvs_api::names::check("node", &begin.name)?;
+    dvs_sys::apparmor::obstacle().map_or(Ok(()), |obstacle| Err(Failure::new(obstacle)))?;
     folders.prepare()?;
     let session = folders.new_session();
     let keeper = dvs_container::binary::own()

@@ -250,5 +250,5 @@ pub fn check_machine() -> Result<(), Failure> {
             "/dev/fuse cannot be opened: {why}; load it (modprobe fuse), let this user read and write it (chmod 666 /dev/fuse), and see: dvs doctor"
         )));
     }
-    Ok(())
+    dvs_sys::apparmor::obstacle().map_or(Ok(()), |obstacle| Err(Failure::new(obstacle)))
 }

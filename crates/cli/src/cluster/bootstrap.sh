@@ -5,6 +5,9 @@ found=$(uname -sm);
 [ "$found" = "Linux $machine" ] || fail "it is $found, and this dvs is for Linux $machine";
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/dvs";
 dvs="$cache/dvs-$hash";
+# Where AppArmor restricts user namespaces, only the package's copy has a profile.
+grep -qsx 1 /proc/sys/kernel/apparmor_restrict_unprivileged_userns &&
+    [ "$(sha256sum /usr/bin/dvs 2>/dev/null | cut -c1-64)" = "$hash" ] && dvs=/usr/bin/dvs;
 [ -x "$dvs" ] || {
     part="$dvs.$$";
     why=$(mkdir -p "$cache" 2>&1 && touch "$part" 2>&1) || fail "cannot write to $cache: $why";
