@@ -79,6 +79,11 @@ pub enum StartError {
     /// The keeper went away or spoke nonsense.
     #[error("the keeper of the container is gone: {0}")]
     Lost(String),
+    /// The keeper did not answer within so many seconds.
+    #[error(
+        "building the container timed out after {0} s; the host may be overloaded, so try again"
+    )]
+    TimedOut(u64),
 }
 
 /// A container could not be ended completely.

@@ -322,7 +322,7 @@ pub(crate) fn receive<T: serde::de::DeserializeOwned>(
 ) -> Result<(T, Vec<OwnedFd>), StartError> {
     match descriptor::wait_readable(socket, Some(milliseconds(limit))) {
         Ok(true) => frame::receive(socket).map_err(lost),
-        Ok(false) => Err(lost("no answer in time")),
+        Ok(false) => Err(StartError::TimedOut(limit.as_secs())),
         Err(error) => Err(lost(error)),
     }
 }

@@ -112,10 +112,16 @@ impl Coordinator {
             .or(damage)
             .or(reversion)
             .map_or_else(String::new, |cause| cause + "; ");
-        let state = if !self.has_log() && cause.is_empty() {
+        // A slow host takes a while to create its log, or to learn who the voters are.
+        let is_alone = self.membership.as_ref().is_none_or(|it| it.members().len() == 1);
+        let has_answer = answers.values().any(|probed| probed.position.is_some());
+        let state = if cause.is_empty() && voters.is_empty() && (is_alone || has_answer) {
+            "timed out waiting for the cluster's log to start; try again, or see: dvs node logs"
+                .into()
+        } else if !self.has_log() && cause.is_empty() {
             "no host with the cluster's log answers; start the cluster's first node, and upgrade it if it runs an older dvs".into()
         } else if voters.is_empty() {
-            "the cluster has no majority: no host with its log answers; bring one back, or see: dvs cluster restore --help".into()
+            "the cluster has no majority: no host with its log answers; bring one back, or if all are lost for good see: dvs cluster restore --help".into()
         } else if missing.len() * 2 >= voters.len() {
             format!(
                 "the cluster has no majority: of its voters ({}), these are unavailable: {}; bring them back, or see: dvs cluster recover --help",
