@@ -308,7 +308,7 @@ impl Client {
                 format!("the connection to {} was lost; see: dvs node ls", self.whom)
             }
             _ if gone => format!(
-                "{} ended unexpectedly; its part of the container is gone (set DVS_LOG=debug to see more)",
+                "{} ended unexpectedly; its part of the container is gone (see dvs node logs, or set DVS_LOG=debug)",
                 self.whom
             ),
             _ if timed_out => format!(

@@ -148,7 +148,9 @@ impl Ready {
             None => Place::make(&config)?,
         };
         let folder = &place.folder.path;
-        logging::start(&config.name, folder);
+        let level =
+            if config.session.is_none() { log::LevelFilter::Info } else { log::LevelFilter::Off };
+        logging::start_with_default(&config.name, folder, level);
         if config.session.is_none() {
             place.sign(&config)?;
             logging::note_options(folder);

@@ -1,5 +1,5 @@
-//! The debug log: off unless `DVS_LOG` says a level; to a file of the node's folder, or to standard
-//! error. Off, a line costs one comparison.
+//! The log, in a file of the node's folder or on standard error. A persistent node logs at level `info`, and any other
+//! process only if `DVS_LOG` names a level. Off, a line costs one comparison.
 //!
 //! Level and format are noted beside the file: the next daemon is started by another command, and goes on with them.
 
@@ -16,7 +16,7 @@ pub const VARIABLE: &str = "DVS_LOG";
 pub const FORMAT_VARIABLE: &str = "DVS_LOG_FORMAT";
 
 /// Name of the previous log.
-const OLDER: &str = "log.1";
+pub const OLDER: &str = "log.1";
 /// Name of the file with level and format.
 const OPTIONS: &str = "log.options";
 /// Bytes at which a log becomes the older one.
@@ -61,7 +61,12 @@ impl LogFile {
 /// Starts logging to the file `log` of a folder, if the variable says a level or one is noted there. In a forked
 /// child it takes over from the parent's log.
 pub fn start(name: &str, folder: &Path) {
-    let (level, format) = options(folder);
+    start_with_default(name, folder, LevelFilter::Off);
+}
+
+/// Like [`start`], with the level that applies if neither the variable nor the folder has one.
+pub(crate) fn start_with_default(name: &str, folder: &Path, default: LevelFilter) {
+    let (level, format) = options(folder, default);
     if level == LevelFilter::Off {
         return log::set_max_level(level);
     }
@@ -70,7 +75,7 @@ pub fn start(name: &str, folder: &Path) {
 
 /// Notes for the next daemon how this one logs, if there is a log.
 pub(crate) fn note_options(folder: &Path) {
-    let (level, format) = options(folder);
+    let (level, format) = options(folder, log::max_level());
     if folder.join(LOG_FILE).exists()
         && let Err(error) = std::fs::write(folder.join(OPTIONS), format!("{level} {format}\n"))
     {
@@ -85,11 +90,11 @@ pub(crate) fn remove(folder: &Path) {
 }
 
 /// Level and format: what the variables say, else what is noted.
-fn options(folder: &Path) -> (LevelFilter, String) {
+fn options(folder: &Path, default: LevelFilter) -> (LevelFilter, String) {
     let noted = std::fs::read_to_string(folder.join(OPTIONS)).unwrap_or_default();
     let (level, format) = noted.split_once(' ').unwrap_or_default();
     (
-        wanted().or_else(|| level.parse().ok()).unwrap_or(LevelFilter::Off),
+        wanted().or_else(|| level.parse().ok()).unwrap_or(default),
         std::env::var(FORMAT_VARIABLE).unwrap_or_else(|_| format.trim().to_owned()),
     )
 }
@@ -116,7 +121,8 @@ impl Log for Journal {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         // openraft reports every vote and every attempt to reach a lost host, which buries the daemon's own lines.
         let is_raft_detail =
-            metadata.target().starts_with("openraft") && metadata.level() != Level::Error;
+            ["openraft", "tracing::span"].iter().any(|it| metadata.target().starts_with(it))
+                && metadata.level() != Level::Error;
         metadata.level() <= log::max_level()
             && (!is_raft_detail || log::max_level() >= LevelFilter::Debug)
     }
@@ -139,9 +145,8 @@ impl Log for Journal {
             format!("{object}\n")
         } else {
             format!(
-                "{}.{:06} {} {:5} {}: {}\n",
-                now / 1_000_000_000 % 100_000,
-                now / 1000 % 1_000_000,
+                "{:.6} {} {:5} {}: {}\n",
+                jiff::Timestamp::from_nanosecond(now.into()).unwrap_or_default(),
                 output.name,
                 record.level(),
                 record.target(),

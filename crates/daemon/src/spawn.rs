@@ -281,6 +281,10 @@ fn start_daemon(
     keeper: &OwnedFd,
     lifeline: Option<OwnedFd>,
 ) -> Result<(Daemon, UnixStream), Failure> {
+    // Later containers may have limits.
+    if config.session.is_none() {
+        dvs_container::cgroup::unit::request_scope();
+    }
     if let Err(error) = dvs_container::cgroup::unit::vacate() {
         log::warn!("leaving the cgroup of the unit: {error}");
     }

@@ -22,3 +22,11 @@ pub(crate) struct ResourceArguments {
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) cpu_shares: Option<String>,
 }
+
+impl ResourceArguments {
+    /// Whether the container needs a cgroup for them.
+    pub(crate) fn has_limit(&self) -> bool {
+        let all = [&self.total_cpus, &self.total_memory, &self.total_pids, &self.cpu_shares];
+        all.iter().any(|it| it.is_some())
+    }
+}

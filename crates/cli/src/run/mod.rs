@@ -93,6 +93,9 @@ pub(crate) fn in_foreground(arguments: &RunArguments, plan: &Plan) -> Result<u8,
         _ => {
             folders.clean_stale();
             daemons::check_machine()?;
+            if plan.options.is_limited() || arguments.resources.has_limit() {
+                dvs_container::cgroup::unit::request_scope();
+            }
             let count = arguments.nodes.map_or(1, |nodes| nodes.min);
             let (session, client) = Ephemeral::start(&folders, count, &arguments.clock_offset)?;
             match ssh::connect(&remote, &client, session.cluster(), !arguments.ssh_only) {

@@ -588,7 +588,7 @@ fn runs(name: &str) -> Error {
 
 pub(crate) fn does_not_end(name: &str) -> Error {
     ErrorKind::Other.error(format!(
-        "container {name} has not ended within {} s; see the log of its node (DVS_LOG=debug)",
+        "container {name} has not ended within {} s; see: dvs node logs",
         FORCE_PATIENCE.as_secs()
     ))
 }

@@ -535,7 +535,7 @@ impl Host {
         }
         if homes.len() >= MAX_CONTAINERS {
             return Err(ErrorKind::Conflict.error(format!(
-                "{MAX_CONTAINERS} containers run on this node, which is the limit; end some: dvs dc rm DC"
+                "{MAX_CONTAINERS} containers run on this node, which is the limit; end some: dvs rm -f CONTAINER"
             )));
         }
         let fresh = || (fresh_number(u64::from(self.config.id)) >> 8).max(FIRST_CONTAINER);

@@ -48,7 +48,11 @@ pub(crate) fn user(machines: &mut Machines) -> anyhow::Result<String> {
     for line in [
         account,
         linger,
-        // What the doctor recommends.
+        // A plain login gets a scope by itself, also for a node that outlives its command.
+        &as_user(&format!("ssh localhost cd work \\&\\& {LIMITED}")),
+        &as_user("ssh localhost dvs node start"),
+        &as_user(LIMITED),
+        &as_user("dvs node stop --all"),
         &as_user(&format!("systemd-run --user --scope -p Delegate=yes {LIMITED}")),
         &as_user(&format!(
             "dvs node start --listen {}:7118 && dvs node stop --all",
