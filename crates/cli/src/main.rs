@@ -25,7 +25,7 @@ mod web;
 
 use arguments::verbs::{ContainerCommand, Verb};
 use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments, PsArguments};
-use clap::{CommandFactory, Parser};
+use clap::FromArgMatches;
 use cluster::{nodes, remote};
 use containers::{copy, details, lists, logs, networks, snapshots, volumes};
 use dvs_api::level::Level;
@@ -46,7 +46,8 @@ fn main() -> ExitCode {
         return ExitCode::from(u8::try_from(dvs_container::keeper::main()).unwrap_or(EXIT_DVS));
     }
     let quick = CommandLine::read_run(std::env::args_os());
-    let line = match quick.map_or_else(CommandLine::try_parse, Ok) {
+    let parse = || CommandLine::from_arg_matches(&arguments::help::grammar().try_get_matches()?);
+    let line = match quick.map_or_else(parse, Ok) {
         Ok(line) => line,
         Err(error) if error.use_stderr() && !shows_help(&error) => {
             failure::print_error(&failure::of_clap(&error));
@@ -118,11 +119,12 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
         Command::Kv(command) => coordination::kv::execute(command),
         Command::Lock(arguments) => coordination::lock::execute(&arguments),
         Command::System(command) => system::execute(&command),
-        Command::Doctor(list) => doctor::doctor(&list),
+        Command::Doctor(arguments) => doctor::doctor(&arguments),
         Command::Completion { shell } => completion(shell),
         Command::Version(list) => version(&list),
         Command::Internal(InternalCommand::Host) => {
             cluster::bootstrap::prune_cache();
+            dvs_container::cgroup::unit::request_scope();
             Ok(u8::try_from(dvs_daemon::tunnel::run(std::io::stdin(), std::io::stdout()))
                 .unwrap_or(EXIT_DVS))
         }
@@ -195,7 +197,7 @@ fn host(line: &CommandLine) -> Option<String> {
 
 fn completion(shell: clap_complete::Shell) -> Result<u8, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut CommandLine::command(), "dvs", &mut script);
+    clap_complete::generate(shell, &mut arguments::help::grammar(), "dvs", &mut script);
     output::print(&String::from_utf8_lossy(&script))?;
     Ok(0)
 }

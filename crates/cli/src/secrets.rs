@@ -48,7 +48,7 @@ The content is taken byte for byte, and may have up to 60 KiB.")]
         after_help = "Examples:\n  dvs secret inspect db-password\n  dvs config inspect nginx-v2 | jq -r '.[0].content'"
     )]
     Inspect {
-        /// Which.
+        /// The names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]
@@ -60,7 +60,7 @@ The content is taken byte for byte, and may have up to 60 KiB.")]
         after_help = "Examples:\n  dvs secret rm db-password\n  dvs config rm nginx-v1"
     )]
     Rm {
-        /// Which.
+        /// The names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]

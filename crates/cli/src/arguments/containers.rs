@@ -12,7 +12,7 @@ use std::path::PathBuf;
 /// What `run` knows of a container's life.
 #[derive(Debug, Args)]
 pub(crate) struct LifeArguments {
-    /// Let it run without this command, and print its name. Its output is kept: dvs logs.
+    /// Run in the background, and print its name. dvs logs shows its output.
     #[arg(short, long)]
     pub(crate) detach: bool,
     /// With -it: keep it as -d does, and stay attached until these keys are typed, such as ctrl-p,ctrl-q.
@@ -22,10 +22,10 @@ pub(crate) struct LifeArguments {
     /// With -d: print the name as JSON.
     #[arg(long, requires = "detach")]
     pub(crate) json: bool,
-    /// With -d: keep nothing after its end (without -d nothing is kept anyway).
+    /// With -d: remove it when it exits.
     #[arg(long)]
     pub(crate) rm: bool,
-    /// With -d, start it again when it has ended: no, on-failure[:N], always, unless-stopped.
+    /// With -d: the restart policy, one of no, on-failure[:N], always, unless-stopped.
     #[arg(long, value_name = "POLICY", default_value = "no")]
     pub(crate) restart: String,
     /// With -d and --image: keep it on this many hosts. If its home is lost, another one applies --restart.
@@ -46,10 +46,10 @@ pub(crate) struct LifeArguments {
     /// Labels from a file, one a line.
     #[arg(long, value_name = "FILE")]
     pub(crate) label_file: Vec<PathBuf>,
-    /// Signal that asks its program to end [default: TERM].
+    /// Signal that stops its program [default: TERM].
     #[arg(long, value_name = "SIGNAL")]
     pub(crate) stop_signal: Option<String>,
-    /// Seconds until it is ended by force after that [default: 10].
+    /// Seconds from that signal until it is killed [default: 10].
     #[arg(long, value_name = "S")]
     pub(crate) stop_timeout: Option<u32>,
     /// Program to run in place of CMD's first word, which becomes its first argument; empty: none.
@@ -61,19 +61,19 @@ pub(crate) struct LifeArguments {
     /// Run a built-in init as pid 1; with --init=false the program is pid 1 itself [default: true].
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
     pub(crate) init: Option<bool>,
-    /// With -d: look whether it is well by running this in its shell; status 0 is well.
+    /// With -d: a shell command that checks its health; status 0 is healthy.
     #[arg(long, value_name = "CMD")]
     pub(crate) health_cmd: Option<String>,
     /// Do not run the image's health check.
     #[arg(long, conflicts_with = "health_cmd")]
     pub(crate) no_healthcheck: bool,
-    /// Time between two looks [default: the image's, or 30s].
+    /// Time between checks [default: the image's, or 30s].
     #[arg(long, value_name = "TIME")]
     pub(crate) health_interval: Option<String>,
-    /// A look that takes longer has failed [default: the image's, or 30s].
+    /// Timeout of one check [default: the image's, or 30s].
     #[arg(long, value_name = "TIME")]
     pub(crate) health_timeout: Option<String>,
-    /// So many failures in a row make it unhealthy [default: the image's, or 3].
+    /// Consecutive failures that make it unhealthy [default: the image's, or 3].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) health_retries: Option<u32>,
     /// Failures do not count in this time after the start [default: the image's, or 0s].
@@ -130,13 +130,13 @@ pub(crate) struct ContainersArguments {
     /// Include the containers of all hosts of the cluster.
     #[arg(long)]
     pub(crate) cluster: bool,
-    /// Ended ones, too.
+    /// Include stopped containers.
     #[arg(short, long)]
     pub(crate) all: bool,
     /// Only the names.
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Only those that fit.
+    /// List only the containers that match.
     #[arg(short, long, value_name = "KIND=VALUE")]
     pub(crate) filter: Vec<String>,
     /// Whether a container needs any or all of several label filters [default: any].
@@ -158,8 +158,8 @@ pub(crate) enum LabelMatch {
 /// Names of containers.
 #[derive(Debug, Args)]
 pub(crate) struct NamesArguments {
-    /// Which.
-    #[arg(required = true, value_name = "DC")]
+    /// The containers.
+    #[arg(required = true, value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
     #[command(flatten)]
     pub(crate) list: ListArguments,
@@ -176,7 +176,7 @@ pub(crate) struct NamesArguments {
 Kept are the last 4 to 8 MiB that a detached container has written.
 With --json each line is an object: time, stream, text.")]
 pub(crate) struct LogsArguments {
-    /// Go on until the container ends.
+    /// Keep printing until the container exits.
     #[arg(short, long)]
     pub(crate) follow: bool,
     /// Nothing older: a time (2026-01-31T10:00:00Z, or seconds since 1970) or how long ago (10m).
@@ -196,8 +196,8 @@ pub(crate) struct LogsArguments {
     pub(crate) timestamps: bool,
     #[command(flatten)]
     pub(crate) list: ListArguments,
-    /// Which.
-    #[arg(value_name = "DC")]
+    /// The container.
+    #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
 }
 
@@ -211,7 +211,7 @@ pub(crate) struct LogsArguments {
 The first program gets TERM (or its --stop-signal); what still runs after 10 s (or its
 --stop-timeout) is ended by force.")]
 pub(crate) struct StopArguments {
-    /// Seconds until it is ended by force.
+    /// Seconds until it is killed.
     #[arg(short, long, value_name = "S", visible_alias = "timeout")]
     pub(crate) time: Option<u32>,
     /// Signal in place of the container's.
@@ -243,7 +243,7 @@ pub(crate) struct RemoveArguments {
     /// Also remove the anonymous volumes of containers with an OCI image.
     #[arg(short, long)]
     pub(crate) volumes: bool,
-    /// Also those that run: they are ended first.
+    /// Kill running containers first.
     #[arg(short, long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -257,16 +257,17 @@ pub(crate) struct RemoveArguments {
   dvs attach sh                     leave it with ctrl-p ctrl-q
   dvs attach --detach-keys ctrl-x sh
 
-Ends with the container, with its exit code; with 0 when left by the keys.")]
+Ends with the container, with its exit code; with 0 when left by the keys. The end of your input
+is not passed on, so that others can attach later.")]
 pub(crate) struct AttachArguments {
-    /// Leave the input alone.
+    /// Do not pass standard input.
     #[arg(long)]
     pub(crate) no_stdin: bool,
-    /// Keys that leave it to itself: ctrl-LETTER or characters, with commas between.
+    /// Keys that detach: ctrl-LETTER or characters, with commas between.
     #[arg(long, value_name = "KEYS", default_value = dvs_engine::syntax::detach_keys::USUAL)]
     pub(crate) detach_keys: String,
-    /// Which.
-    #[arg(value_name = "DC")]
+    /// The container.
+    #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
 }
 
@@ -283,16 +284,16 @@ pub(crate) struct StatsArguments {
     /// Include the containers of all hosts of the cluster.
     #[arg(long)]
     pub(crate) cluster: bool,
-    /// Once only.
+    /// Print one sample.
     #[arg(long)]
     pub(crate) no_stream: bool,
-    /// Seconds between two looks.
+    /// Seconds between samples.
     #[arg(long, value_name = "S", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub(crate) interval: u32,
     #[command(flatten)]
     pub(crate) list: ListArguments,
-    /// Which [default: all].
-    #[arg(value_name = "DC")]
+    /// The containers [default: all].
+    #[arg(value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
 }
 
@@ -303,7 +304,7 @@ pub(crate) struct StatsArguments {
   dvs metrics --listen 9117          at http://127.0.0.1:9117/metrics, until ^C
   dvs metrics --listen 10.0.0.1:9117 for a Prometheus on another host: whoever reaches it can read
 
-The format is that of Prometheus; docs/metrics.md lists names and units.")]
+The format is that of Prometheus; docs/reference/metrics.md lists names and units.")]
 pub(crate) struct MetricsArguments {
     /// Serve them by HTTP at this port, of this machine alone unless an address is given.
     #[arg(long, value_name = "[IP:]PORT", value_parser = listening)]
@@ -322,8 +323,8 @@ pub(crate) fn listening(text: &str) -> Result<SocketAddr, String> {
   dvs events --since 10m --until 0s --json
   dvs events --filter container=web --filter event=die
 
-Actions: create, start, die, stop, restart, kill, pause, unpause, rename, update, destroy,
-exec_start, health_status, oom. Each daemon keeps its last 4096. With --json one object a line.")]
+The actions are listed in docs/reference/metrics.md.
+Each daemon keeps its last 4096 events. With --json one object a line.")]
 pub(crate) struct EventsArguments {
     /// Include the containers of all hosts of the cluster.
     #[arg(long)]
@@ -334,7 +335,7 @@ pub(crate) struct EventsArguments {
     /// End at this time: a time, or how long ago (0s: now).
     #[arg(long, value_name = "TIME")]
     pub(crate) until: Option<String>,
-    /// Only those that fit: container=NAME, event=ACTION, node=NAME, type=container.
+    /// Only matching events: container=NAME, event=ACTION, node=NAME, type=container.
     #[arg(short, long, value_name = "KIND=VALUE")]
     pub(crate) filter: Vec<String>,
     #[command(flatten)]
@@ -361,7 +362,7 @@ pub(crate) struct UpdateArguments {
     /// Processes and threads it may have on each node; -1: any number.
     #[arg(long, value_name = "N", alias = "pids-limit", allow_negative_numbers = true)]
     pub(crate) pids: Option<String>,
-    /// When it is started again.
+    /// The restart policy.
     #[arg(long, value_name = "POLICY")]
     pub(crate) restart: Option<String>,
     /// On how many nodes; with MIN:MAX the number follows the load, with `all` the cluster.
@@ -396,10 +397,10 @@ The image needs no program for this. A file takes the name of the target, or goe
 is a folder; so does a folder. Copied out are files, folders and links, as your own and
 without set-user-id bits; copied in they belong to its root.")]
 pub(crate) struct CopyArguments {
-    /// From: PATH, DC:PATH, or - for a tar stream from standard input.
+    /// From: PATH, CONTAINER:PATH, or - for a tar stream from standard input.
     #[arg(value_name = "FROM", allow_hyphen_values = true)]
     pub(crate) from: OsString,
-    /// To: PATH, DC:PATH, or - for a tar stream to standard output.
+    /// To: PATH, CONTAINER:PATH, or - for a tar stream to standard output.
     #[arg(value_name = "TO", allow_hyphen_values = true)]
     pub(crate) to: OsString,
     /// If FROM is a symbolic link, copy what it leads to.
@@ -431,7 +432,7 @@ The file is dvs.yaml or a compose file of this folder, unless -f names it:
       place: spread
       depends_on: [db]
 
-See docs/compose.md for what is understood of compose files.")]
+See docs/guides/compose.md for what is understood of compose files.")]
 pub(crate) struct ProjectArguments {
     /// A compose file, or - for standard input; later ones override earlier ones [default: COMPOSE_FILE, or dvs.yaml
     /// or compose.yaml of this folder or one above it, with its override file].

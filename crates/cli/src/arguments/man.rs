@@ -1,9 +1,7 @@
 //! `dvs man`: manual pages, from the same definitions as the help.
 
-use crate::arguments::CommandLine;
 use crate::failure::Failure;
 use crate::output;
-use clap::CommandFactory;
 use dvs_api::error::reason;
 use std::path::Path;
 
@@ -12,7 +10,7 @@ use std::path::Path;
 /// # Errors
 /// When the folder cannot be written.
 pub(crate) fn man(folder: Option<&Path>) -> Result<u8, Failure> {
-    let mut command = CommandLine::command();
+    let mut command = super::help::grammar();
     command.build();
     let Some(folder) = folder else {
         output::print(&String::from_utf8_lossy(&page(&command, "dvs")?))?;

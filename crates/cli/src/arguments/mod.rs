@@ -1,6 +1,7 @@
 //! The command line's grammar: one definition for parsing, help and completions.
 
 pub(crate) mod containers;
+pub(crate) mod help;
 pub(crate) mod man;
 pub(crate) mod networks;
 pub(crate) mod resources;
@@ -58,13 +59,13 @@ pub(crate) fn choice<T: Choice + Send + Sync>() -> impl TypedValueParser<Value =
   dvs exec web -- ps ax                     one more program in a running container
   dvs ps --why                              what runs where, and why there
   dvs --host ssh://me@box ps                the same on another machine
-  dvs doctor                                what this machine can do, and what to fix
+  dvs doctor                                check this host
 
 Exit codes: the program's own; 128+N if signal N ended it; 125 if dvs itself failed;
 126 if the program cannot be executed; 127 if it was not found."
 )]
 pub(crate) struct CommandLine {
-    /// Log what happens inside to standard error (level: DVS_LOG, or debug).
+    /// Log to standard error (level: DVS_LOG, or debug).
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) debug: bool,
     /// Run the command on another machine, through ssh: ssh://[USER@]HOST[:PORT][/PATH/TO/dvs].
@@ -105,9 +106,9 @@ impl CommandLine {
 pub(crate) enum Command {
     #[command(flatten)]
     Verb(Verb),
-    /// List the processes of containers (with -a the containers, ended ones too).
+    /// List the processes of containers.
     Ps(PsArguments),
-    /// List the containers: the same as dvs dc ls.
+    /// List containers.
     Ls(ContainersArguments),
     #[command(flatten)]
     ImageVerb(images::ImageVerb),
@@ -128,15 +129,15 @@ pub(crate) enum Command {
     Logout(images::login::RegistryArguments),
     /// Serve a live page of the cluster, and an HTTP API.
     Web(crate::web::WebArguments),
-    /// Print figures for Prometheus, or serve them.
+    /// Print or serve metrics for Prometheus.
     Metrics(MetricsArguments),
-    /// Show what happens to containers.
+    /// Stream the events of containers and services.
     Events(EventsArguments),
-    /// Make the containers that a file describes.
+    /// Create or update the containers of a compose project.
     Up(UpArguments),
-    /// Stop and remove them.
+    /// Stop and remove the containers of a compose project.
     Down(DownArguments),
-    /// Tell what dvs up would do; exit code 1 if anything.
+    /// Show what dvs up would change; exit code 1 if anything.
     Diff(ProjectArguments),
     /// Print the manual page, or write the pages of all commands into a folder.
     #[command(after_help = "Examples:\n  dvs man | man -l -\n  dvs man ~/.local/share/man/man1")]
@@ -151,16 +152,16 @@ pub(crate) enum Command {
         after_help = "Examples:\n  dvs system df\n  dvs system prune\n  dvs system service unix:///run/dvs-docker.sock"
     )]
     System(crate::system::SystemCommand),
-    /// Look after the files of detached containers.
+    /// Check and repair the files of detached containers.
     #[command(subcommand, after_help = "Examples:\n  dvs fs check web")]
     Fs(FsCommand),
-    /// List and remove distributed containers.
+    /// List and remove containers (the older spelling of ls and rm).
     #[command(subcommand, after_help = "Examples:\n  dvs dc ls\n  dvs dc rm web\n  dvs dc prune")]
     Dc(DcCommand),
-    /// The commands about containers, in docker's longer spelling.
+    /// The container commands in Docker's longer spelling.
     #[command(subcommand, after_help = "Examples:\n  dvs container ls\n  dvs container stop web")]
     Container(ContainerCommand),
-    /// List, make and remove named volumes: folders that stay when containers go.
+    /// Create, back up and remove named volumes.
     #[command(
         subcommand,
         after_help = "Examples:
@@ -178,19 +179,19 @@ pub(crate) enum Command {
         after_help = "Examples:\n  dvs secret create db-password ./password.txt\n  dvs run -d --secret db-password --image app"
     )]
     Secret(crate::secrets::SecretCommand),
-    /// Manage configuration files that containers get in the same way.
+    /// Manage configuration files for containers and services.
     #[command(
         subcommand,
         after_help = "Examples:\n  dvs config create site ./site.conf\n  dvs service create --config source=site,target=/etc/nginx/conf.d/site.conf nginx"
     )]
     Config(crate::secrets::SecretCommand),
-    /// Replicated containers and volumes.
+    /// List and promote the copies of replicated containers and volumes.
     #[command(
         subcommand,
         after_help = "Examples:\n  dvs run -d --name db --copies 3 --restart always --image postgres\n  dvs copies ls"
     )]
     Copies(crate::copies::CopiesCommand),
-    /// Keep what a container has written, for new ones to start from.
+    /// Save a container's files, to start new containers from them.
     #[command(
         subcommand,
         after_help = "Examples:
@@ -217,7 +218,7 @@ pub(crate) enum Command {
   dvs network ls"
     )]
     Network(networks::NetworkCommand),
-    /// Start, stop and list the daemons of nodes.
+    /// Start, add, drain and stop nodes, and read their logs.
     #[command(
         subcommand,
         after_help = "Examples:
@@ -246,11 +247,11 @@ Hosts:
     Kv(crate::coordination::kv::KvCommand),
     /// Run a command while holding a cluster-wide lock.
     Lock(crate::coordination::lock::LockArguments),
-    /// Say what this machine can do, what is missing and how to fix it.
+    /// Check this host or the cluster, and print the fix for each problem.
     #[command(
-        after_help = "Examples:\n  dvs doctor\n  dvs doctor --json\n\nExit code: 0 if containers can run, 1 if not."
+        after_help = "Examples:\n  dvs doctor\n  dvs doctor --cluster\n\nExit code: 0 if containers can run, 1 if not. With --cluster: 1 if anything needs a repair."
     )]
-    Doctor(ListArguments),
+    Doctor(DoctorArguments),
     /// Print a completion script for a shell.
     #[command(
         after_help = "Examples:\n  dvs completion bash > ~/.local/share/bash-completion/completions/dvs\n  dvs completion zsh > ~/.zfunc/_dvs"
@@ -335,25 +336,25 @@ other private places are hidden, except for the toolchains on your PATH and the 
 repository (see --home). With an OCI image, only what -v and -e name is passed.")]
 #[command(group(clap::ArgGroup::new("published").multiple(true)))]
 pub(crate) struct RunArguments {
-    /// On how many nodes; with MIN:MAX the number follows the load. With no daemons running they are started for
-    /// this command only [default: all nodes of the cluster, also those that join later, or one].
+    /// Number of nodes; with MIN:MAX it follows the load. If no node runs, temporary ones are started for
+    /// this command [default: all nodes of the cluster, also those that join later, or one].
     #[arg(short, long, value_name = "N|MIN:MAX")]
     pub(crate) nodes: Option<NodeRange>,
     /// Use only these nodes of the cluster.
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', conflicts_with = "hosts")]
     pub(crate) on: Vec<String>,
-    /// On this host and on these, which are reached by your ssh. Nothing has to be installed there;
+    /// Use this host and these, over ssh. Nothing has to be installed there;
     /// only a cached copy of dvs remains.
     #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', conflicts_with = "nodes")]
     pub(crate) hosts: Vec<String>,
     /// Open no port on those hosts: all links go through ssh, also where direct ones (TLS) could be made.
     #[arg(long, requires = "hosts")]
     pub(crate) ssh_only: bool,
-    /// Name of the container [default: made up].
-    #[arg(long, value_name = "DC")]
+    /// Name of the container [default: generated].
+    #[arg(long, value_name = "CONTAINER")]
     pub(crate) name: Option<String>,
     /// Share a folder or a file: at the same path or at PATH; `ro`: read-only, `cow`: copy-on-write. NAME:PATH is
-    /// a volume, which stays when containers go (dvs volume).
+    /// a named volume.
     #[arg(short, long = "volume", value_name = "HOST[:PATH][:ro|rw|cow]")]
     pub(crate) volume: Vec<OsString>,
     #[command(flatten)]
@@ -403,7 +404,7 @@ pub(crate) struct RunArguments {
     /// Another name by which those containers find this one.
     #[arg(long, value_name = "NAME")]
     pub(crate) network_alias: Vec<String>,
-    /// Reach a port of the container at this host; without HOSTPORT, or with 0, at any free one.
+    /// Publish a port on this host; without HOSTPORT, or with 0, at a free port.
     #[arg(short, long, value_name = "[[IP:]HOSTPORT:]PORT[/udp]", group = "published")]
     pub(crate) publish: Vec<String>,
     /// Publish the ports that the image exposes, each at a free port.
@@ -429,7 +430,7 @@ pub(crate) struct RunArguments {
     /// Keep writes to the current folder in the container: it becomes copy-on-write.
     #[arg(long)]
     pub(crate) isolated: bool,
-    /// At the end, tell on standard error what ran where.
+    /// At the end, report on standard error what ran where.
     #[arg(long, value_enum, num_args = 0..=1, require_equals = true, default_missing_value = "text", value_name = "text|json")]
     pub(crate) stats: Option<StatsArgument>,
     /// Host name inside [default: the container's name].
@@ -507,7 +508,7 @@ pub(crate) struct ExecArguments {
     #[command(flatten)]
     pub(crate) program: ProgramArguments,
     /// The container; `dvs dc ls` lists them.
-    #[arg(value_name = "DC")]
+    #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
     /// The program and its arguments.
     #[arg(required = true, trailing_var_arg = true, value_name = "CMD")]
@@ -522,6 +523,16 @@ pub(crate) struct ListArguments {
     pub(crate) json: bool,
 }
 
+/// Arguments of `dvs doctor`.
+#[derive(Debug, Args)]
+pub(crate) struct DoctorArguments {
+    /// Check every host, link, version, certificate and copy of this host's cluster.
+    #[arg(long)]
+    pub(crate) cluster: bool,
+    #[command(flatten)]
+    pub(crate) list: ListArguments,
+}
+
 /// Arguments of `dvs ps`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  dvs ps\n  dvs ps web --why\n  dvs ps --json")]
@@ -530,9 +541,9 @@ pub(crate) struct PsArguments {
     #[arg(long)]
     pub(crate) cluster: bool,
     /// Only this container's.
-    #[arg(value_name = "DC")]
+    #[arg(value_name = "CONTAINER")]
     pub(crate) container: Option<String>,
-    /// Say why each process is where it is.
+    /// Show why each process runs on its node.
     #[arg(long)]
     pub(crate) why: bool,
     /// List the containers instead, ended ones too, as docker ps -a does: dvs dc ls -a.
@@ -557,14 +568,14 @@ pub(crate) enum DcCommand {
     /// List the containers.
     #[command(visible_aliases = ["list", "ps"])]
     Ls(ContainersArguments),
-    /// Remove all that have ended.
+    /// Remove all stopped containers.
     #[command(after_help = "Examples:\n  dvs dc prune")]
     Prune(ListArguments),
-    /// End containers and remove all that is theirs.
+    /// Stop and remove containers.
     #[command(after_help = "Examples:\n  dvs dc rm web db")]
     Rm {
-        /// Which.
-        #[arg(required = true, value_name = "DC")]
+        /// The containers.
+        #[arg(required = true, value_name = "CONTAINER")]
         containers: Vec<String>,
         #[command(flatten)]
         list: ListArguments,
@@ -574,13 +585,15 @@ pub(crate) enum DcCommand {
 /// `dvs node ...`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// List the daemons.
+    /// List the nodes.
     #[command(
         visible_alias = "list",
         after_help = "Examples:\n  dvs node ls\n  dvs node ls --json"
     )]
     Ls(ListArguments),
-    /// Start daemons that stay until they are stopped.
+    /// Print a node's log.
+    Logs(crate::cluster::logs::LogsArguments),
+    /// Start persistent nodes on this host.
     #[command(after_help = "Examples:
   dvs node start
   dvs node start --count 3
@@ -589,7 +602,7 @@ pub(crate) enum NodeCommand {
 
 A host that belongs to a cluster (dvs node join) has one node; start it with: dvs node start")]
     Start(NodeStartArguments),
-    /// Stop daemons and end all that runs on them.
+    /// Stop nodes and everything that runs on them.
     #[command(after_help = "Examples:
   dvs node stop n1
   dvs node stop --all --force
@@ -601,21 +614,21 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
         #[arg(long, value_name = "TIME")]
         drain: Option<String>,
     },
-    /// Replace daemons by new ones of this dvs; their containers go on.
+    /// Restart daemons with this dvs; their containers keep running.
     #[command(after_help = "Examples:
   dvs node restart --all             after an upgrade
   dvs node restart n1 --force        also if containers end with it")]
     Restart(NodeStopArguments),
-    /// Make hosts nodes of this cluster over ssh; start or upgrade those that are.
+    /// Add hosts to this cluster over ssh, or start or upgrade members.
     #[command(
         after_help = "Examples:\n  dvs node add b me@c\n\nIf this host belongs to no cluster, one is made. The hosts must reach each other by TCP."
     )]
     Add(AddArguments),
-    /// Give nodes no new containers and programs; what runs there goes on or migrates.
+    /// Stop placing work on nodes, and optionally migrate what runs there.
     Drain(DrainArguments),
     /// Show or change the labels of a node, by which services choose their hosts.
     Update(crate::services::node_labels::Arguments),
-    /// Give drained nodes work again.
+    /// Place work on drained nodes again.
     #[command(after_help = "Examples:\n  dvs node resume b")]
     Resume(NodesArguments),
     /// Print a token by which another host can join this cluster.
@@ -623,7 +636,7 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
         after_help = "Examples:\n  dvs node token\n  dvs node token | ssh b dvs node join --token-file -\n  dvs node token --uses 10 --for 1h\n\nWhoever has the token can join while it is valid: treat it as a password."
     )]
     Token(NodeTokenArguments),
-    /// Join the cluster of another host with a token of its.
+    /// Join another host's cluster with a token.
     #[command(
         after_help = "Examples:\n  dvs node join --token-file token\n  dvs node join 10.0.0.1:7117 --token-file -   from standard input\n  dvs node join --token dvs1...                other users see it in the list of processes"
     )]
@@ -631,13 +644,13 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
     /// Remove nodes from the cluster for good: their certificates are revoked.
     #[command(after_help = "Examples:\n  dvs node rm n3")]
     Rm {
-        /// Which.
+        /// The nodes.
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
         #[command(flatten)]
         list: ListArguments,
     },
-    /// Forget the cluster that this host belongs to.
+    /// Leave this host's cluster.
     #[command(
         after_help = "Examples:\n  dvs node leave\n\nThe others know this host until it is removed there: dvs node rm NODE."
     )]
@@ -650,7 +663,7 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
     },
     /// Replace this host's certificate and key; the old ones are revoked.
     #[command(
-        after_help = "Examples:\n  dvs node rotate\n\nIt is done by itself long before a certificate ends; do it when a key may be known to others."
+        after_help = "Examples:\n  dvs node rotate\n\nCertificates renew automatically. Use this when a key may have leaked."
     )]
     Rotate(ListArguments),
 }
@@ -695,10 +708,10 @@ pub(crate) struct NodeJoinArguments {
 /// Where a node is found by others.
 #[derive(Debug, Args)]
 pub(crate) struct PlaceArguments {
-    /// Take links of other hosts at this address of this host [port: 7117].
+    /// Listen for other hosts at this address [port: 7117].
     #[arg(long, value_name = "IP[:PORT]")]
     pub(crate) listen: Option<String>,
-    /// What others are to connect to, where that is another address.
+    /// The address that other hosts connect to, if it differs.
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) advertise: Option<String>,
 }
@@ -706,7 +719,7 @@ pub(crate) struct PlaceArguments {
 /// Arguments of `dvs node start`.
 #[derive(Debug, Args)]
 pub(crate) struct NodeStartArguments {
-    /// How many.
+    /// Number of nodes.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) count: u16,
     /// Name, for a single one [default: n1, n2, ...].
@@ -724,7 +737,7 @@ pub(crate) struct NodeStartArguments {
 /// Arguments of `dvs node stop`.
 #[derive(Debug, Args)]
 pub(crate) struct NodeStopArguments {
-    /// Which.
+    /// The nodes.
     #[arg(required_unless_present = "all", value_name = "NODE")]
     pub(crate) nodes: Vec<String>,
     /// All of them.

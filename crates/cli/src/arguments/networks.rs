@@ -23,7 +23,7 @@ pub(crate) enum NetworkCommand {
     /// Remove networks in which no container is.
     #[command(after_help = "Examples:\n  dvs network rm shop")]
     Rm {
-        /// Which.
+        /// The names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]

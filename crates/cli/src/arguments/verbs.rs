@@ -17,7 +17,7 @@ pub(crate) enum ContainerCommand {
     /// List the containers.
     #[command(visible_aliases = ["list", "ps"])]
     Ls(ContainersArguments),
-    /// Remove all that have ended.
+    /// Remove all stopped containers.
     #[command(after_help = "Examples:\n  dvs container prune")]
     Prune(ListArguments),
 }
@@ -35,17 +35,17 @@ pub(crate) enum Verb {
         mut_arg("copies", |it| it.requires(Resettable::Reset))
     )]
     Create(Box<RunArguments>),
-    /// Run one more program in a container that exists.
+    /// Run a program in a running container.
     Exec(ExecArguments),
-    /// Print what a detached container has written.
+    /// Print a detached container's output.
     Logs(LogsArguments),
     /// Connect to a detached container's first program.
     Attach(AttachArguments),
-    /// End containers in order.
+    /// Stop containers gracefully.
     Stop(StopArguments),
-    /// End containers in order and start them again.
+    /// Stop containers and start them again.
     Restart(StopArguments),
-    /// Start containers that are created or have ended; they find their files as they left them.
+    /// Start stopped containers, or resume one from a checkpoint.
     #[command(after_help = "Examples:\n  dvs start web\n  dvs start --checkpoint friday job")]
     Start {
         #[command(flatten)]
@@ -57,23 +57,23 @@ pub(crate) enum Verb {
         #[arg(long, requires = "checkpoint")]
         ignore_changes: bool,
     },
-    /// Send containers a signal, or end them at once.
+    /// Kill containers, or send them a signal.
     Kill(KillArguments),
-    /// Remove containers with all that is kept of them.
+    /// Remove containers with their files and logs.
     Rm(RemoveArguments),
-    /// Wait until containers have ended, and print their exit codes.
+    /// Wait for containers to exit, and print their exit codes.
     #[command(after_help = "Examples:\n  dvs wait web\n  dvs wait --json web db")]
     Wait(NamesArguments),
-    /// Print everything about containers, as JSON.
+    /// Print the details of containers as JSON.
     #[command(after_help = "Examples:\n  dvs inspect web\n  dvs inspect web | jq '.[0].exit_code'")]
     Inspect(NamesArguments),
     /// Print where the ports of a container are published.
     Port(PortArguments),
-    /// Give a container another name.
+    /// Rename a container.
     #[command(after_help = "Examples:\n  dvs rename web old-web")]
     Rename {
-        /// Which.
-        #[arg(value_name = "DC")]
+        /// The container.
+        #[arg(value_name = "CONTAINER")]
         container: String,
         /// The new name.
         #[arg(value_name = "NAME")]
@@ -81,23 +81,23 @@ pub(crate) enum Verb {
         #[command(flatten)]
         list: ListArguments,
     },
-    /// Stop all programs of containers where they are, until they are unpaused.
+    /// Freeze all processes of containers.
     #[command(after_help = "Examples:\n  dvs pause web")]
     Pause(NamesArguments),
-    /// Let paused containers go on.
+    /// Resume paused containers.
     #[command(after_help = "Examples:\n  dvs unpause web")]
     Unpause(NamesArguments),
-    /// Move a running process to another node of its container, or a whole container to another home.
+    /// Move a process to another node, or a container to another home.
     Migrate(crate::containers::migrate::MigrateArguments),
-    /// Change limits of containers.
+    /// Change containers' limits, nodes, copies or restart policy.
     Update(UpdateArguments),
-    /// Show what containers use, on each node.
+    /// Show the resource usage of containers on each node.
     Stats(StatsArguments),
-    /// Show nodes, links, containers and processes, the busiest first, until q; or the processes of one container.
+    /// Show the busiest nodes, links and processes, or one container's processes.
     #[command(after_help = "Examples:\n  dvs top\n  dvs top web\n  dvs top --json")]
     Top {
         /// List this container's processes, as dvs ps does.
-        #[arg(value_name = "DC")]
+        #[arg(value_name = "CONTAINER")]
         container: Option<String>,
         #[command(flatten)]
         list: ListArguments,

@@ -50,7 +50,7 @@ pub(crate) enum VolumeCommand {
     Update {
         #[command(flatten)]
         copies: crate::copies::counts::CountArguments,
-        /// Which.
+        /// The names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]
@@ -65,7 +65,7 @@ pub(crate) enum VolumeCommand {
     Rm {
         #[command(flatten)]
         unreachable: UnreachableArguments,
-        /// Which.
+        /// The names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]

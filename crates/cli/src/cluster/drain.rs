@@ -18,7 +18,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// Nodes of the cluster, on any of its hosts.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodesArguments {
-    /// Which.
+    /// The nodes.
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
     #[command(flatten)]

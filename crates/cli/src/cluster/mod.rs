@@ -6,6 +6,7 @@ pub(crate) mod drain;
 pub(crate) mod forward;
 pub(crate) mod hosts;
 mod login_shell;
+pub(crate) mod logs;
 pub(crate) mod nodes;
 mod obstacles;
 pub(crate) mod remote;

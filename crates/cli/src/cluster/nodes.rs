@@ -43,6 +43,7 @@ pub(crate) fn with_other_hosts(nodes: &[(Client, NodeInfo)]) -> Vec<NodeInfo> {
 pub(crate) fn command(command: NodeCommand) -> Result<u8, Failure> {
     match command {
         NodeCommand::Ls(list) => ls(&list),
+        NodeCommand::Logs(arguments) => super::logs::logs(&arguments),
         NodeCommand::Start(arguments) => start(&arguments),
         NodeCommand::Stop { nodes, drain } => stop(&nodes, drain.as_deref()),
         NodeCommand::Restart(arguments) => restart(&arguments),

@@ -19,7 +19,7 @@ pub(crate) enum CheckpointCommand {
     )]
     Create {
         /// The container.
-        #[arg(value_name = "DC")]
+        #[arg(value_name = "CONTAINER")]
         container: String,
         /// The name of the checkpoint.
         name: String,

@@ -39,7 +39,7 @@ enum End {
 }
 
 impl End {
-    /// `-`, `PATH`, `DC:PATH`. A path with a colon is written with a slash before it: `./a:b`.
+    /// `-`, `PATH`, `CONTAINER:PATH`. A path with a colon is written with a slash before it: `./a:b`.
     fn parse(word: &OsStr) -> Result<End, Failure> {
         if word == "-" {
             return Ok(End::Stream);
@@ -55,13 +55,13 @@ impl End {
         let wrong = |what: &str| Failure::new(format!("{}: {what}", word.to_string_lossy()));
         let name = std::str::from_utf8(name).map_err(|_| wrong("no container has such a name"))?;
         if name.is_empty() || path.is_empty() {
-            return Err(wrong("write DC:PATH, such as web:/srv/data"));
+            return Err(wrong("write CONTAINER:PATH, such as web:/srv/data"));
         }
         // Relative to the root, as docker has it.
         Ok(End::Inside(name.to_owned(), Path::new("/").join(OsStr::from_bytes(path))))
     }
 
-    /// Reads a local path of the form `NODE/DC:PATH` as an end in a container.
+    /// Reads a local path of the form `NODE/CONTAINER:PATH` as an end in a container.
     fn qualified(self) -> Result<End, Failure> {
         let End::Here(path) = &self else { return Ok(self) };
         let mut parts =
@@ -150,7 +150,9 @@ fn copy(far: Option<&Remote<'_>>, from: End, to: End, follow: bool) -> Result<u8
         (End::Inside(..), End::Inside(..)) => Err(Failure::new(
             "one end must be on this machine; copy in two steps, or: dvs cp A:PATH - | dvs cp - B:PATH",
         )),
-        _ => Err(Failure::new("one end must be in a container: DC:PATH; see: dvs cp --help")),
+        _ => {
+            Err(Failure::new("one end must be in a container: CONTAINER:PATH; see: dvs cp --help"))
+        }
     }
 }
 
@@ -223,7 +225,7 @@ fn take(
     engine().unpack(name, folder, input).map(|()| 0)
 }
 
-/// `DC:PATH`.
+/// `CONTAINER:PATH`.
 fn spelled(name: &str, path: &Path) -> OsString {
     [OsStr::new(name), path.as_os_str()].join(OsStr::new(":"))
 }

@@ -17,9 +17,9 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 )]
 pub(crate) struct MigrateArguments {
     /// The container.
-    #[arg(value_name = "DC")]
+    #[arg(value_name = "CONTAINER")]
     container: String,
-    /// The process, as dvs ps shows it. Without it the whole container moves, and its connections to the outside are cut.
+    /// The process, as dvs ps shows it. Without it the whole container moves.
     pid: Option<u32>,
     /// The destination. For a process, one of the container's nodes.
     #[arg(long, value_name = "NODE")]

@@ -16,7 +16,7 @@ pub(crate) enum SnapshotCommand {
     #[command(after_help = "Examples:\n  dvs snapshot create db before-upgrade")]
     Create {
         /// Which container.
-        #[arg(value_name = "DC")]
+        #[arg(value_name = "CONTAINER")]
         container: String,
         /// What the snapshot is to be called.
         name: String,
@@ -29,7 +29,7 @@ pub(crate) enum SnapshotCommand {
     /// Remove snapshots; containers that were started from them go on.
     #[command(after_help = "Examples:\n  dvs snapshot rm before-upgrade")]
     Rm {
-        /// Which.
+        /// The names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]

@@ -128,7 +128,7 @@ pub(crate) fn execute(command: ClusterCommand) -> Result<u8, Failure> {
 }
 
 /// The names of pairs of hosts. Hosts that the status does not know, or calls lost, are left out.
-fn named(status: &Status, pairs: &[(u16, u16)]) -> Vec<[String; 2]> {
+pub(crate) fn named(status: &Status, pairs: &[(u16, u16)]) -> Vec<[String; 2]> {
     let name = |node| {
         Some(
             status

@@ -25,7 +25,7 @@ pub(crate) enum CopiesCommand {
     )]
     Promote {
         /// The container or volume.
-        #[arg(value_name = "DC|volume:NAME")]
+        #[arg(value_name = "CONTAINER|volume:NAME")]
         name: String,
         /// The new home.
         #[arg(long, value_name = "NODE")]

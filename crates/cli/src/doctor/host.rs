@@ -3,6 +3,7 @@
 //! Each judgement is pure; what was read comes in.
 
 use crate::doctor::{Line, Verdict};
+use dvs_container::cgroup::unit;
 use std::path::{Path, PathBuf};
 
 /// Everything here.
@@ -14,14 +15,12 @@ pub(crate) fn look(uid: u32) -> Vec<Line> {
     };
     let own = read("/proc/self/cgroup");
     let number = |path: &str| read(path).trim().parse().unwrap_or(0);
+    unit::request_scope();
+    let is_in_leaf = own.trim_end().ends_with(unit::LEAF);
     vec![
         id_helpers(uid, present("newuidmap") && present("newgidmap")),
-        delegation(uid, &own, dvs_container::cgroup::unit::own().is_some()),
-        apparmor(
-            uid,
-            number("/proc/sys/kernel/apparmor_restrict_unprivileged_userns"),
-            &read("/proc/self/attr/current"),
-        ),
+        delegation(uid, &own, is_in_leaf || unit::own().is_some()),
+        apparmor(dvs_sys::apparmor::obstacle()),
         inotify(
             number("/proc/sys/fs/inotify/max_user_instances"),
             number("/proc/sys/fs/inotify/max_user_watches"),
@@ -44,16 +43,17 @@ fn line(name: &str, good: bool, yes: String, no: String) -> Line {
     }
 }
 
-/// Other runtimes need two set-user-id helpers, so people look for them here.
+/// A rootless container needs these set-user-id helpers for more than one user.
 fn id_helpers(uid: u32, there: bool) -> Line {
     let sentence = match (uid, there) {
         (0, _) => "Root needs no newuidmap.",
-        (_, true) => "newuidmap and newgidmap are there; this version does not need them.",
+        (_, true) => "newuidmap and newgidmap are installed.",
         (_, false) => {
-            "newuidmap or newgidmap is missing (apt-get install uidmap); this version does not need them."
+            "newuidmap or newgidmap is missing, so a container has only one user: apt-get install uidmap."
         }
     };
-    Line { name: "id helpers".to_owned(), verdict: Verdict::Good, sentence: sentence.to_owned() }
+    let verdict = if uid == 0 || there { Verdict::Good } else { Verdict::Limited };
+    Line { name: "id helpers".to_owned(), verdict, sentence: sentence.to_owned() }
 }
 
 /// Limits need a cgroup that this user may write, and in v2 one without other processes. `own`: `/proc/self/cgroup`.
@@ -70,18 +70,10 @@ fn delegation(uid: u32, own: &str, has_unit: bool) -> Line {
     )
 }
 
-/// Ubuntu lets a program without a profile make a user namespace, but gives it no capabilities there.
-fn apparmor(uid: u32, restriction: u64, profile: &str) -> Line {
-    let (verdict, sentence) = if uid != 0 && restriction != 0 && profile.trim() == "unconfined" {
-        let program = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/dvs".into());
-        (
-            Verdict::Broken,
-            format!(
-                "AppArmor restricts user namespaces. As root, exempt dvs: echo 'abi <abi/4.0>, profile dvs {program:?} flags=(unconfined) {{ userns, }}' >/etc/apparmor.d/dvs && apparmor_parser -r /etc/apparmor.d/dvs; or all programs: sysctl kernel.apparmor_restrict_unprivileged_userns=0."
-            ),
-        )
-    } else {
-        (Verdict::Good, "AppArmor does not restrict user namespaces of dvs.".to_owned())
+fn apparmor(obstacle: Option<String>) -> Line {
+    let (verdict, sentence) = match obstacle {
+        Some(obstacle) => (Verdict::Broken, obstacle + "."),
+        None => (Verdict::Good, "AppArmor does not restrict user namespaces of dvs.".to_owned()),
     };
     Line { name: "AppArmor".to_owned(), verdict, sentence }
 }
@@ -140,12 +132,17 @@ fn has_tun() -> bool {
 /// What a container's network is made of. `missing`: why there can be none.
 fn network(missing: Option<String>, tun: bool) -> Line {
     let by = if tun { "" } else { " (by a pair of devices: this user may not open /dev/net/tun)" };
+    let fix = if missing.as_ref().is_some_and(|why| why.contains("timed out")) {
+        "Try again when the host is less busy"
+    } else {
+        "Load what is missing: modprobe -a tun veth nf_tables nft_tproxy nft_fwd_netdev"
+    };
     line(
         "network",
         missing.is_none(),
         format!("Containers have one localhost over their nodes, and a way outside{by}."),
         format!(
-            "Containers reach nothing outside, and have a localhost on each node: {}. Load what is missing: modprobe -a tun veth nf_tables nft_tproxy nft_fwd_netdev.",
+            "Containers reach nothing outside, and have a localhost on each node: {}. {fix}.",
             missing.unwrap_or_default()
         ),
     )
@@ -173,18 +170,13 @@ mod tests {
         assert!(delegation(0, user, false).sentence.contains("systemctl enable"));
         assert_eq!(delegation(1000, user, true).verdict, Verdict::Good);
         assert_eq!(delegation(0, "4:memory:/a\n0::/a\n", false).verdict, Verdict::Good);
-        assert!(apparmor(1000, 1, "unconfined\n").sentence.contains("apparmor_parser"));
-        for (uid, restriction, profile) in
-            [(0, 1, "unconfined"), (1, 0, "unconfined"), (1, 1, "dvs (unconfined)")]
-        {
-            assert_eq!(apparmor(uid, restriction, profile).verdict, Verdict::Good);
-        }
         assert!(inotify(10, 8192).sentence.contains("sysctl fs.inotify"));
         assert_eq!(inotify(128, 192_536).verdict, Verdict::Good);
         assert!(processes(Some(100), u64::MAX).sentence.contains("TasksMax"));
         assert_eq!(processes(None, u64::MAX).verdict, Verdict::Good);
         assert_eq!(processes(None, 100).verdict, Verdict::Limited);
         assert!(network(Some("no".into()), true).sentence.contains("modprobe"));
+        assert!(!network(Some("Connection timed out".into()), true).sentence.contains("modprobe"));
         assert!(network(None, false).sentence.contains("/dev/net/tun"));
         assert_eq!(network(None, false).verdict, Verdict::Good);
         assert!(ssh(false).sentence.contains("openssh-client"));

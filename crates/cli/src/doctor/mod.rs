@@ -2,9 +2,10 @@
 //!
 //! Prints no file contents, environment or names of users: a report can be shown to anybody.
 
+mod cluster;
 pub(crate) mod host;
 
-use crate::arguments::ListArguments;
+use crate::arguments::DoctorArguments;
 use crate::caller::engine;
 use crate::cluster::nodes;
 use crate::failure::{Failure, colours};
@@ -14,6 +15,10 @@ use dvs_api::protocol::NodeInfo;
 use dvs_store::folders::Folders;
 use dvs_sys::process;
 use std::path::Path;
+
+/// The report's last line, without and with something to fix.
+const HOST_SUMMARY: [&str; 2] = ["Containers can run here", "Containers cannot run here"];
+const CLUSTER_SUMMARY: [&str; 2] = ["The cluster is healthy", "The cluster needs attention"];
 
 /// How a look turned out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,10 +71,13 @@ pub(crate) struct Line {
 ///
 /// # Errors
 /// When the report cannot be written.
-pub(crate) fn doctor(list: &ListArguments) -> Result<u8, Failure> {
-    let lines = look();
-    let broken = lines.iter().any(|line| line.verdict == Verdict::Broken);
-    if list.json {
+pub(crate) fn doctor(arguments: &DoctorArguments) -> Result<u8, Failure> {
+    let is_broken = |lines: &[Line]| lines.iter().any(|line| line.verdict == Verdict::Broken);
+    let own = look();
+    let can_run = !is_broken(&own);
+    let lines = if arguments.cluster { cluster::look(own)? } else { own };
+    let broken = is_broken(&lines);
+    if arguments.list.json {
         let findings: Vec<serde_json::Value> = lines
             .iter()
             .map(|line| {
@@ -78,14 +86,19 @@ pub(crate) fn doctor(list: &ListArguments) -> Result<u8, Failure> {
                 })
             })
             .collect();
-        output::print_json(&serde_json::json!({ "can_run": !broken, "findings": findings }))?;
+        let mut report = serde_json::json!({ "can_run": can_run, "findings": findings });
+        if arguments.cluster {
+            report["healthy"] = (!broken).into();
+        }
+        output::print_json(&report)?;
     } else {
-        output::print(&text(&lines, colours(&std::io::stdout())))?;
+        let summary = if arguments.cluster { CLUSTER_SUMMARY } else { HOST_SUMMARY };
+        output::print(&text(&lines, summary, colours(&std::io::stdout())))?;
     }
     Ok(u8::from(broken))
 }
 
-fn text(lines: &[Line], colours: bool) -> String {
+fn text(lines: &[Line], [good, bad]: [&str; 2], colours: bool) -> String {
     let width = lines.iter().map(|line| line.name.chars().count()).max().unwrap_or(0);
     let mut text = String::new();
     for line in lines {
@@ -98,9 +111,9 @@ fn text(lines: &[Line], colours: bool) -> String {
     }
     let count = |verdict| lines.iter().filter(|line| line.verdict == verdict).count();
     text.push_str(&match (count(Verdict::Broken), count(Verdict::Limited)) {
-        (0, 0) => "Containers can run here.\n".to_owned(),
-        (0, limited) => format!("Containers can run here; {limited} things are limited (--).\n"),
-        (broken, _) => format!("Containers cannot run here: {broken} to fix (!!).\n"),
+        (0, 0) => format!("{good}.\n"),
+        (0, limited) => format!("{good}; {limited} things are limited (--).\n"),
+        (broken, _) => format!("{bad}: {broken} to fix (!!).\n"),
     });
     text
 }
@@ -132,7 +145,10 @@ fn look() -> Vec<Line> {
     lines.extend(Vos::ALL.iter().map(|vos| guest(*vos)));
     let reached = engine().all_nodes();
     lines.push(daemons(&reached));
-    lines.extend(cluster(&nodes::with_other_hosts(&reached.nodes)));
+    let identity = dvs_cluster::membership::store::Store::below(&folders.state).identity();
+    let now = (dvs_sys::clock::real() / 1_000_000_000).unsigned_abs();
+    lines.extend(identity.ok().flatten().map(|it| certificate(it.ends.saturating_sub(now))));
+    lines.extend(members(&nodes::with_other_hosts(&reached.nodes)));
     lines
 }
 
@@ -211,8 +227,24 @@ fn user(uid: u32) -> Line {
     Line { name: "users".to_owned(), verdict, sentence }
 }
 
+/// A running daemon renews its certificate 30 days before the end.
+fn certificate(seconds_left: u64) -> Line {
+    let (verdict, sentence) = match seconds_left.div_ceil(86_400) {
+        0 => (
+            Verdict::Broken,
+            "It has expired. Correct this host's clock, or join the cluster again.".into(),
+        ),
+        days @ ..29 => (
+            Verdict::Limited,
+            format!("It expires in {days} days, and was not renewed: dvs node rotate."),
+        ),
+        days => (Verdict::Good, format!("It is valid for {days} days.")),
+    };
+    Line { name: "certificate".to_owned(), verdict, sentence }
+}
+
 /// What only shows between hosts: clock skew, other versions, nodes that are not reached.
-fn cluster(nodes: &[NodeInfo]) -> Vec<Line> {
+fn members(nodes: &[NodeInfo]) -> Vec<Line> {
     let line = |node: &NodeInfo| {
         let (verdict, sentence) = match &node.warning {
             _ if node.down => (
@@ -250,6 +282,11 @@ mod tests {
     #[test]
     fn every_problem_comes_with_a_fix() {
         assert!(open_files(256).sentence.contains("ulimit"));
+        assert!(certificate(86_400).sentence.contains("dvs node rotate"));
+        assert_eq!(
+            [0, 40 * 86_400].map(|it| certificate(it).verdict),
+            [Verdict::Broken, Verdict::Good]
+        );
         assert!(pid_space("4096\n").sentence.contains("sysctl kernel.pid_max"));
         assert_eq!(pid_space("4194304\n").verdict, Verdict::Good);
         assert_eq!(user(1000).verdict, Verdict::Limited);
@@ -264,10 +301,13 @@ mod tests {
     #[test]
     fn the_report_ends_with_the_sum() {
         let line = |verdict| Line { name: "a".into(), verdict, sentence: "b.".into() };
-        assert!(text(&[line(Verdict::Good)], false).ends_with("Containers can run here.\n"));
-        let limited = text(&[line(Verdict::Good), line(Verdict::Limited)], false);
+        assert!(
+            text(&[line(Verdict::Good)], HOST_SUMMARY, false)
+                .ends_with("Containers can run here.\n")
+        );
+        let limited = text(&[line(Verdict::Good), line(Verdict::Limited)], HOST_SUMMARY, false);
         assert!(limited.ends_with("1 things are limited (--).\n"), "{limited}");
-        let broken = text(&[line(Verdict::Broken)], true);
+        let broken = text(&[line(Verdict::Broken)], HOST_SUMMARY, true);
         assert!(broken.contains("\x1b[31;1m!!") && broken.contains("cannot run"), "{broken}");
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct CommitArguments {
     #[arg(short, long)]
     author: Option<String>,
     /// The container.
-    #[arg(value_name = "DC")]
+    #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
     /// The image's name.
     #[arg(value_name = "NAME[:TAG]")]

@@ -1,6 +1,6 @@
 //! `dvs metrics`: figures of the nodes that run here, in the text format of Prometheus, printed once or
 //! served over HTTP. It asks the daemons at each request and keeps nothing, so that no daemon listens
-//! for anybody's HTTP. The table of names is in docs/metrics.md.
+//! for anybody's HTTP. The table of names is in docs/reference/metrics.md.
 
 use crate::arguments::containers::MetricsArguments;
 use crate::caller::engine;

@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 #[command(after_help = "Examples:\n  dvs port web\n  dvs port web 80\n  dvs port web 53/udp")]
 pub(crate) struct PortArguments {
     /// The container.
-    #[arg(value_name = "DC")]
+    #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
     /// Only where this port of the container is published.
     #[arg(value_name = "PORT[/PROTOCOL]")]

@@ -148,7 +148,7 @@ fn a_range_follows_the_load() {
     // More tasks than the high water mark of two nodes, none of which leaves the home.
     let tasks = 3 * std::thread::available_parallelism().unwrap().get();
     let work = "nice -n 19 sh -c 'while :; do :; done' & pids=\"$pids $!\"";
-    // `kill` is an intercepted call, so the SIGCHLD of one task can fail the next one with EINTR; see docs/limits.md.
+    // `kill` is an intercepted call, so the SIGCHLD of one task can fail the next one with EINTR; see docs/reference/differences.md.
     let kill = "for pid in $pids; do until kill $pid; do :; done; done";
     let script = format!(
         "for n in $(seq {tasks}); do {work}; done; until [ -e stop ]; do sleep 0.05; done; {kill}; sleep 600"

@@ -3,6 +3,16 @@
 use crate::images::scenario;
 
 #[test]
+fn the_tutorial_runs_as_written() {
+    scenario(&["../failover/tutorial"]);
+}
+
+#[test]
+fn the_doctor_names_what_a_cluster_lacks() {
+    scenario(&["../failover/doctor"]);
+}
+
+#[test]
 fn a_container_outlives_its_home() {
     scenario(&["../failover/containers"]);
 }

@@ -11,6 +11,7 @@ completion    | bash                | drain     | -                   | tcsh    
 man           |                     | .TH       | -                   | /proc/no/such  | /proc/no
 doctor        |                     | can run   | "can_run":true      | extra          | extra
 node start    | --count 2           | n2        | "node":"n2"         | --count 0      | --count
+node logs     | -n 99 n2            | serves at | -                   | nobody         | nobody
 node restart  | n2                  | n2        | "node":"n2"         | nobody         | nobody
 node drain    | n2                  | drained   | "drained":true      | nobody         | nobody
 node ls       |                     | drained   | "drained":true      | extra          | extra
@@ -60,7 +61,7 @@ volume rm     | again               | again     | "removed":["again"] | nothing 
 volume rm     | data                | data      | "removed":["data"]  | nothing        | nothing
 run           | -d --name job echo said | job   | "container":"job"   | --restart x true | --restart
 logs          | -f job              | said      | "stream":"stdout"   | -n x job       | --tail
-wait          | job                 | 0         | "exit_code":0       |                | DC
+wait          | job                 | 0         | "exit_code":0       |                | CONTAINER
 dc prune      |                     | job       | ["job"]             | extra          | extra
 create        | --name new true     | new       | "container":"new"   | --restart x true | --restart
 rm            | new                 | new       | ["new"]             | nobody         | nobody

@@ -82,7 +82,7 @@ fn files_are_copied_both_ways() {
     complains(&["cp", "src", "box:/no/such/place"], &["/no/such/place", "make it first"]);
     complains(&["cp", "src", "box:/srv/renamed"], &["/srv/renamed", "is a file"]);
     complains(&["cp", "box:/srv/src", "src/deep/file"], &["is a file"]);
-    complains(&["cp", "a", "b"], &["DC:PATH"]);
+    complains(&["cp", "a", "b"], &["CONTAINER:PATH"]);
     complains(&["cp", "box:/a", "box:/b"], &["this machine"]);
     complains(&["cp", "nobody:/a", "."], &["nobody"]);
     complains(&["cp", "box:../x", "."], &["'..'"]);

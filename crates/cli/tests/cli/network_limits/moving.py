@@ -5,7 +5,7 @@ if not sys.argv[1].endswith('/program'):
     os.execv(sys.executable, [sys.executable, sys.argv[0], sys.argv[1] + '/program'])
 
 def echo(s):
-    # Else each round would wait for an acknowledgement that the muted socket has sent (docs/network.md).
+    # Else each round would wait for an acknowledgement that the muted socket has sent (docs/guides/network.md).
     s.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     while data := s.recv(1 << 16): s.sendall(data)
     s.close()
