@@ -156,23 +156,35 @@ while True:
     print(time.time(), flush=True)
 END
     provide_numpy
-    start() { on 1 run -d --name work --copies 3 --restart always --image numpy "$@" -- python3 -c "$(<work.py)" >/dev/null; sleep 45; }
+    cat >read-memory.py <<'END'
+import mmap, sys, time
+began = time.monotonic()
+open(sys.argv[1], "rb", buffering=0).readinto(mmap.mmap(-1, 10**9, mmap.MAP_PRIVATE))
+print((time.monotonic() - began) * 1000)
+END
+    start() { on "$old" run -d --name work --copies 3 --restart always --image numpy "$@" -- python3 -c "$(<work.py)" >/dev/null; sleep 45; }
     has_printed() { [ "$(on "$1" logs work)" ]; }
     first_line() { eventually has_printed "$1"; on "$1" logs work | sed -n 1p; }
     for _ in $(seq "$rounds"); do
+        # The loss of the leader is measured separately.
+        old=$(next "$(query '.leader[1:]' on 1 cluster status --json)")
+        other=$(next "$old")
         start
-        first_line 1 | as 'dvs, no checkpoints' work
-        on 1 rm -f work
+        first_line "$old" | as 'dvs, no checkpoints' work
+        on "$old" rm -f work
         start --checkpoint-every 10s
-        first_line 1 | as 'dvs, copies: 3' work
+        first_line "$old" | as 'dvs, copies: 3' work
         sleep 15 # The next checkpoint follows that line.
         lost=$EPOCHREALTIME
-        pull_plug 1
-        await_failover 2 work 1
-        first_line 2 | awk "{ print (\$1 - $lost) * 1000 }" | as 'dvs, copies: 3' resume
-        boot 1
+        pull_plug "$old"
+        await_failover "$other" work "$old"
+        first_line "$other" | awk "{ print (\$1 - $lost) * 1000 }" | as 'dvs, copies: 3' resume
+        boot "$old"
         await_cluster
-        on 1 rm -f work
+        on "$old" rm -f work
+        head -c 1000000000 /dev/zero >memory
+        python3 -I read-memory.py memory | awk '{ print $1 + 4000 }' | as 'the lease and a bare copy' resume
+        rm memory
     done
 }
 
