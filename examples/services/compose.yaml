@@ -1,4 +1,4 @@
-# Three web servers behind port 8080 of every host. See docs/services.md.
+# Three web servers behind port 8080 of every host. See docs/guides/services.md.
 #   dvs up                  creates the service
 #   VERSION=2 dvs up        replaces the replicas, two at a time
 #   REPLICAS=0:6 dvs up     lets their number follow the connections

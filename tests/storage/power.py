@@ -115,7 +115,7 @@ def checksums():
 def whole_tree():
     """What `syncfs` acknowledges is there, also of files that are still open, and of another node's."""
     # The shell waits by itself. A placed program would have its daemon hold the open file, and one that is killed then
-    # together with its keeper never ends (docs/status.md), whereas a power cut takes the kernel, too.
+    # together with its keeper never ends (docs/reference/known-bugs.md), whereas a power cut takes the kernel, too.
     write = 'for i in $(seq 20); do echo $i >$i; done; exec 3>open; echo 21 >&3; sync -f /; echo synced; read _'
     pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     shared = DISK / 'shared'

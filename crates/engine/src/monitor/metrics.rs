@@ -1,4 +1,4 @@
-//! The metrics of this host's nodes. docs/metrics.md lists them.
+//! The metrics of this host's nodes. docs/reference/metrics.md lists them.
 
 use crate::Engine;
 use crate::copies::status::Overview;
@@ -284,11 +284,14 @@ mod tests {
 
     #[test]
     fn every_name_is_in_the_documentation() {
-        let table = include_str!("../../../../docs/metrics.md");
+        let table = include_str!("../../../../docs/reference/metrics.md");
         let names = NODES.iter().map(|(name, ..)| name);
         let names = names.chain(LINKS.iter().map(|(name, ..)| name));
         for name in names.chain(CONTAINERS.iter().map(|(name, ..)| name)) {
-            assert!(table.contains(&format!("| `{name}` |")), "{name} is not in docs/metrics.md");
+            assert!(
+                table.contains(&format!("| `{name}` |")),
+                "{name} is not in docs/reference/metrics.md"
+            );
         }
     }
 }

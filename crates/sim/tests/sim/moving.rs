@@ -381,7 +381,7 @@ fn an_endpoint_whose_nodes_die_is_at_one_place_or_gone() {
         assert!(shared.once.answered() > 50, "{} answered", shared.once.answered());
     });
     assert!(moves.get() > 0, "endpoints moved");
-    // A known gap (docs/status.md), which must not grow: what a node had in passing when it died.
+    // A known gap (docs/reference/known-bugs.md), which must not grow: what a node had in passing when it died.
     let (runs, unreleased) = (runs.get(), unreleased.get());
     println!("in {unreleased} runs of {runs} a call was left to its deadline");
     assert!(runs < seeds::USUAL || unreleased * 100 <= runs * 2);

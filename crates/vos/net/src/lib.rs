@@ -18,7 +18,7 @@
 //! | [`lending`] | listening sockets that are passed to other nodes |
 //! | [`member`] | one node's part: device, sockets that go, requests for the personality |
 //!
-//! `docs/network.md` is the reference, and lists the known limits.
+//! `docs/guides/network.md` is the reference, and lists the known limits.
 
 #![forbid(unsafe_code)]
 

@@ -282,7 +282,7 @@ fn two_nodes_that_write_one_file_do_not_wait_for_each_other() {
 /// Where files are opened without a question, writes go through the kernel's pages. These can be dropped for the other
 /// node, and read anew, before a write to them is sent.
 #[test]
-#[ignore = "fails about once in a hundred runs: docs/limits.md"]
+#[ignore = "fails about once in a hundred runs: docs/reference/testing.md"]
 fn own_writes_are_read_back_where_files_are_opened_without_a_question() {
     in_child("own_writes_are_read_back_where_files_are_opened_without_a_question", || {
         write_one_file(&unopened_pair(), true);
