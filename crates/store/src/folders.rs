@@ -260,7 +260,7 @@ impl Folders {
         crate::fuse_recovery::release(trees.map(|entry| entry.path()));
         clean_below(&self.projects(), |_| true);
         let crashed = clean_below(&self.trees(), |name| name != "guard")
-            | clean_below(&self.nodes(), |name| !has_log(&self.nodes().join(name)))
+            | clean_each(&self.nodes(), clean_node)
             | clean_below(&self.shims(), |_| true)
             | clean_below(&self.sessions(), |_| true)
             | clean_below(&self.state, |name| name.starts_with("dc-"));
@@ -268,6 +268,14 @@ impl Folders {
             dvs_container::cgroup::sweep();
             crate::secrets::files::remove_stale();
         }
+    }
+
+    /// Removes the logs that [`Folders::clean_stale`] has left of crashed nodes.
+    pub fn remove_stale_logs(&self) {
+        clean_each(&self.nodes(), |path| {
+            let is_stale = has_log(path) && !path.join("lock").exists();
+            is_stale.then(|| remove_tree_logged(path)).is_some()
+        });
     }
 }
 
@@ -525,21 +533,38 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 /// Whether there was something to remove.
 fn clean_below(folder: &Path, ours: impl Fn(&str) -> bool) -> bool {
+    clean_each(folder, |path| {
+        let named = path.file_name().and_then(|name| name.to_str()).is_some_and(&ours);
+        let lock = named.then(|| take_lock(path, LockKind::Exclusive).ok().flatten()).flatten();
+        if lock.is_some() {
+            log::info!("removing what a crash left: {}", path.display());
+            remove_tree_logged(path);
+        }
+        lock.is_some()
+    })
+}
+
+/// Calls `clean` for each entry while no other can be made. Returns whether any call has returned true.
+fn clean_each(folder: &Path, clean: impl Fn(&Path) -> bool) -> bool {
     let Ok(guard) = open_guard(folder) else { return false };
     // Somebody is making an entry right now: leave the cleaning to the next command.
-    if !matches!(filelock::try_exclusive(&guard.0), Ok(true)) {
-        return false;
-    }
-    let mut found = false;
-    for path in entries(folder) {
-        let named = path.file_name().and_then(|name| name.to_str()).is_some_and(&ours);
-        if named && matches!(take_lock(&path, LockKind::Exclusive), Ok(Some(_))) {
-            log::info!("removing what a crash left: {}", path.display());
-            remove_tree_logged(&path);
-            found = true;
+    matches!(filelock::try_exclusive(&guard.0), Ok(true))
+        && entries(folder).fold(false, |found, path| clean(&path) | found)
+}
+
+/// Removes the folder of a node that has crashed, except for its log. Returns whether it had crashed.
+fn clean_node(folder: &Path) -> bool {
+    let Ok(Some(_lock)) = take_lock(folder, LockKind::Exclusive) else { return false };
+    log::info!("removing what a crash left: {}", folder.display());
+    if has_log(folder) {
+        let is_log = |path: &PathBuf| path.file_stem().is_some_and(|name| name == LOG_FILE);
+        for path in entries(folder).filter(|path| !is_log(path)) {
+            std::fs::remove_file(&path).unwrap_or_else(|_| remove_tree_logged(&path));
         }
+    } else {
+        remove_tree_logged(folder);
     }
-    found
+    true
 }
 
 fn open_lock(folder: &Path) -> io::Result<File> {

@@ -240,6 +240,9 @@ fn stop(arguments: &NodeStopArguments, drain: Option<&str>) -> Result<u8, Failur
             Err(failure) => failures.push(failure),
         }
     }
+    if arguments.all {
+        folders.remove_stale_logs();
+    }
     folders.tidy();
     if arguments.list.json {
         output::print_json(&serde_json::json!({ "stopped": stopped }))?;
