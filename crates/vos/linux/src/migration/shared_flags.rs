@@ -9,6 +9,10 @@ use dvs_sys::{descriptor, process, task};
 use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// How soon a refused return is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The inode and the flags of a descriptor.
 fn read((process, number): (u32, i32)) -> Option<(u64, i32)> {
@@ -49,7 +53,7 @@ impl SharedFile {
 struct Watch {
     origin: u16,
     files: Vec<SharedFile>,
-    is_recalled: bool,
+    next_recall: Instant,
 }
 
 /// The shared files of the processes that have moved from or to this node, by their pids.
@@ -78,7 +82,7 @@ impl SharedFlags {
 impl Personality {
     /// Begins to poll the shared files of a process that has left `origin`.
     pub(super) fn watch_shared_flags(&self, pid: u32, origin: u16, files: Vec<SharedFile>) {
-        let watch = Watch { origin, files, is_recalled: false };
+        let watch = Watch { origin, files, next_recall: Instant::now() };
         self.migrations.shared_flags.0.lock().unwrap().insert(pid, watch);
         self.want_ticks();
     }
@@ -87,7 +91,7 @@ impl Personality {
     pub(crate) fn poll_shared_flags(self: &Arc<Self>) {
         let pids = Vec::from_iter(self.migrations.shared_flags.0.lock().unwrap().keys().copied());
         for pid in pids {
-            let has_ghost = self.home.lock().unwrap().ghost(pid).is_some();
+            let has_ghost = self.ghosts.lock().unwrap().get(pid).is_some();
             let is_away = has_ghost || self.bodies.lock().unwrap().by_pid(pid).is_some();
             let mut watches = self.migrations.shared_flags.0.lock().unwrap();
             let Some(watch) = watches.get_mut(&pid).filter(|it| is_away && !it.files.is_empty())
@@ -95,9 +99,10 @@ impl Personality {
                 watches.remove(&pid);
                 continue;
             };
-            if !watch.is_recalled && watch.files.iter().filter_map(SharedFile::find).any(|it| it.1)
+            if watch.next_recall <= Instant::now()
+                && watch.files.iter().filter_map(SharedFile::find).any(|it| it.1)
             {
-                watch.is_recalled = true;
+                watch.next_recall = Instant::now() + RETRY_INTERVAL;
                 self.recall_for_flags(pid, watch.origin);
             }
         }
