@@ -13,9 +13,9 @@ pub(crate) fn look(uid: u32) -> Vec<Line> {
         let folders = std::env::var_os("PATH").unwrap_or_default();
         std::env::split_paths(&folders).any(|folder| folder.join(name).is_file())
     };
+    unit::request_scope();
     let own = read("/proc/self/cgroup");
     let number = |path: &str| read(path).trim().parse().unwrap_or(0);
-    unit::request_scope();
     let is_in_leaf = own.trim_end().ends_with(unit::LEAF);
     vec![
         id_helpers(uid, present("newuidmap") && present("newgidmap")),

@@ -50,6 +50,7 @@ pub(crate) fn user(machines: &mut Machines) -> anyhow::Result<String> {
         linger,
         // A plain login gets a scope by itself, also for a node that outlives its command.
         &as_user(&format!("ssh localhost cd work \\&\\& {LIMITED}")),
+        &as_user(r#"ssh localhost dvs doctor | grep "^ok  cgroup delegation""#),
         &as_user("ssh localhost dvs node start"),
         &as_user(LIMITED),
         &as_user("dvs node stop --all"),
