@@ -208,10 +208,12 @@ fn a_container_of_one_node_keeps_its_inode_numbers_and_change_times() {
 fn many_files_keep_their_numbers_while_they_are_unused_between_restores() {
     needs_containers!();
     let cluster = Cluster::new("2");
-    let script = "mkdir -p a/b; cd a/b; seq 17000 | xargs touch; mkdir /tmp/made; exec sleep 1000";
-    start_movable(&cluster, "--nodes=1", script);
+    start_movable(&cluster, "--nodes=1", "exec sleep 1000");
     let exec = |line: &str| cluster.0.output(&["exec", "it", "--", "sh", "-c", line]);
-    eventually("the guest has made its files", || exec("test -d /tmp/made").code == 0);
+    for batch in 0..if std::env::var_os("DVS_TEST_FULL").is_some() { 40 } else { 1 } {
+        exec(&format!("mkdir -p /tmp/a/b/{batch}; cd /tmp/a/b/{batch}; seq 500 | xargs touch"))
+            .good();
+    }
     let numbers =
         |top| exec(&format!("cd /tmp/{top}; find b -printf '%p %i %C@\\n' | sort | cksum"));
     let before = numbers("a").good().to_owned();
