@@ -196,7 +196,7 @@ pub(super) async fn start_container(
 pub(super) struct Move {
     /// The destination node.
     to: String,
-    /// Without a process the whole container moves, and its connections to the outside are cut.
+    /// Without a process the whole container moves.
     pid: Option<u32>,
     /// Also move the descendants of the process.
     tree: Option<bool>,

@@ -128,7 +128,7 @@ export function containerActions(container) {
         run: () => send(pathOf(container, '/stop')),
       })),
     detached && !service && state.snapshot?.nodes.length !== 1 && button('Move', name, () => ({
-      text: 'Its home moves, with its files and processes. Its connections to the outside are cut.',
+      text: 'Its home moves, with its files, processes and TCP connections.',
       fields: [destination((it) => it !== container.home)],
       ends: true,
       async run(form) {
