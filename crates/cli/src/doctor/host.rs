@@ -65,7 +65,7 @@ fn delegation(uid: u32, own: &str, has_unit: bool) -> Line {
         has_unit || (uid == 0 && unhindered),
         "This user may set limits (--cpus, --memory, --pids).".to_owned(),
         format!(
-            "Nodes started from here have no cgroup of their own, so --cpus, --memory and --pids have no effect on them: systemctl{user} enable --now dvs, or systemd-run{user} --scope -p Delegate=yes dvs ..."
+            "Nodes started from here have no cgroup of their own, so --cpus, --memory and --pids have no effect on them. A login needs the package dbus-user-session; or use systemctl{user} enable --now dvs, or systemd-run{user} --scope -p Delegate=yes dvs ..."
         ),
     )
 }
