@@ -50,7 +50,8 @@ says 0 'dvs_checkpoint_age_seconds{name="numpy"' on "$(home 1 numpy)" metrics
 prints '1 1' eval 'starts numpy; starts xz'
 is_undisturbed numpy
 end xz
-cmp <(content xz /numbers.xz) <(seq "$(content xz /count)" | xz -1)
+count=$(content xz /count) # A stopped container takes one dvs cp at a time.
+cmp <(content xz /numbers.xz) <(seq "$count" | xz -1)
 on 1 rm numpy xz >/dev/null
 
 echo '== after a sync, only --rollback goes back; a refused checkpoint leaves the last one'
@@ -90,6 +91,15 @@ pull_plug 3
 eventually placement 1 rare '.in_sync == 2'
 boot 3
 eventually has_recent_checkpoint rare
+
+echo '== the backup that has a checkpoint takes over'
+rm -r "$top/state2/replicas/$(placement 1 rare .id)/periodic-1"
+pull_plug 1
+await_failover 2 rare 1
+prints 3 home 2 rare
+says 0 checkpoint_time on 3 events --since 1h --until 0s --filter container=rare
+boot 1
+await_cluster
 
 echo "== SQLite's write-ahead log takes its first page of a replicated volume under a lock"
 on 1 run --nodes 1 --image numpy -v work:/data -- timeout 60 python3 -c 'import sqlite3

@@ -4,7 +4,8 @@ use super::folders;
 use crate::detached::Entry;
 use crate::state::Host;
 use dvs_api::error::reason;
-use dvs_api::protocol::Failure;
+use dvs_api::protocol::{ContainerOptions, Failure};
+use dvs_api::replication::Placement;
 use dvs_api::settings::Settings;
 use dvs_replica::backup::Receiver;
 use dvs_store::checkpoints::{MOVING, Opened};
@@ -12,6 +13,17 @@ use dvs_store::periodic::Periodic;
 use std::sync::Arc;
 
 impl Host {
+    /// Whether a container has periodic checkpoints, and this host has none of its last run.
+    pub(crate) fn lacks_checkpoint(
+        &self,
+        placement: &Placement,
+        options: &ContainerOptions,
+    ) -> bool {
+        let current = Periodic::of(&self.config().state, placement.id).current();
+        Settings::of(options).is_ok_and(|it| it.checkpoint_every.is_some())
+            && current.is_none_or(|stamp| stamp.epoch != placement.epoch)
+    }
+
     /// The checkpoint from which a container resumes whose home was lost in `epoch`. Its files are then those of the
     /// checkpoint. Without one, they are the newest.
     pub(crate) fn checkpoint_to_resume(

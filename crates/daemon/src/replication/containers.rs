@@ -11,6 +11,9 @@ use dvs_api::sync::lock;
 use dvs_store::record::Record;
 use std::sync::Arc;
 
+/// A host without a container's periodic checkpoint leaves the container to the other hosts for this long.
+const CHECKPOINT_PRIORITY: std::time::Duration = std::time::Duration::from_secs(1);
+
 impl Host {
     /// Gives a new container its copies.
     pub(crate) fn register(self: &Arc<Self>, entry: &Entry, needed: Copies) -> Result<(), Error> {
@@ -132,6 +135,9 @@ impl Host {
         // Before the claim, so that a host that cannot run it leaves it to the others.
         let record = self.fetch_record(placement)?;
         self.check_name_is_free(&record.name)?;
+        if !force && self.lacks_checkpoint(placement, &record.options) {
+            std::thread::sleep(CHECKPOINT_PRIORITY);
+        }
         self.claim(placement, force)?;
         lock(&self.replication.slot(placement.id).published).take();
         let entry = self.detached().install(placement.id, &record, None)?;
