@@ -299,6 +299,7 @@ impl Prepared {
             launcher_pid: self.launcher_pid,
             warnings: self.warnings,
             cgroups: self.cgroups,
+            has_own_usr: self.own_usr,
             keeper: Mutex::new(self.keeper),
         })
     }
