@@ -2,12 +2,13 @@
 
 use super::Home;
 use crate::fs::bind_mounts::bound_paths;
-use dvs_api::protocol::{Failure, ShareMode, ShareOption};
+use dvs_api::protocol::{Failure, ImageOption, ShareMode, ShareOption};
 use dvs_api::settings::Settings;
 use dvs_api::sync::lock;
 use dvs_api::{Error, ErrorKind};
 use dvs_checkpoint::Error as DumpError;
 use dvs_container::launch::LaunchSpec;
+use dvs_fs::tree::host::numbers::CopyScope;
 use dvs_linux::ProgramRef;
 use dvs_linux::migration::{Expected, PreCopy, Saved, SharedMounts, Target};
 use dvs_store::checkpoints::{self, Checkpoint, Draft};
@@ -106,6 +107,15 @@ impl Home {
                     other.pid
                 )));
             }
+            // Other hosts have their own system files.
+            let image = !with_files && self.facts().options.image != ImageOption::Host;
+            let (server, scope) = (self.files.server(), CopyScope { shares: !with_files, image });
+            let tree = server.as_ref().and_then(|it| it.any_host_tree());
+            if tree.is_some_and(|it| !it.complete_numbers(scope)) {
+                return Err(DumpError::Unsupported(
+                    "it has over two million files, whose inode numbers would change".into(),
+                ));
+            }
             let mut store = || {
                 let bytes = if with_files {
                     let files = draft.files()?;
@@ -116,7 +126,7 @@ impl Home {
                 };
                 let numbers = self.files.inode_numbers();
                 draft.store_inode_numbers(&numbers)?;
-                if let Some(tree) = self.files.server().as_ref().and_then(|it| it.any_host_tree()) {
+                if let Some(tree) = tree {
                     // A moving home takes its volumes along.
                     draft.store_change_times(&tree.change_times(&numbers, !with_files))?;
                 }

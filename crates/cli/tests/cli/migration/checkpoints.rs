@@ -205,6 +205,29 @@ fn a_container_of_one_node_keeps_its_inode_numbers_and_change_times() {
 }
 
 #[test]
+fn unused_files_keep_their_numbers_over_a_restart_of_the_daemon_and_a_restore() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    start_movable(&cluster, "--nodes=1", "exec sleep 1000");
+    let exec = |line: &str| cluster.0.output(&["exec", "it", "--", "sh", "-c", line]);
+    exec("mkdir -p a/b; touch a/b/file; ln -s file a/b/link; mkfifo a/fifo").good();
+    let numbers = || exec("find a -printf '%p %i\\n' | sort").good().to_owned();
+    // The restore leaves them in the table as forgotten files.
+    let restore = |name| {
+        cluster.good(&["checkpoint", "create", "it", name]);
+        cluster.good(&["start", "--checkpoint", name, "it"]);
+        cluster.good(&["checkpoint", "rm", name]);
+    };
+    let before = numbers();
+    restore("one");
+    cluster.good(&["node", "restart", "--all"]);
+    restore("two");
+    assert_eq!(numbers(), before);
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.end();
+}
+
+#[test]
 fn many_files_keep_their_numbers_while_they_are_unused_between_restores() {
     needs_containers!();
     let cluster = Cluster::new("2");

@@ -176,9 +176,12 @@ pub(super) struct Table {
     /// Numbers that came from another tree. No other file may derive one of them.
     #[serde(skip)]
     reserved: HashSet<u64>,
-    /// The places of the forgotten files and directories in `numbers`. A program may still remember their numbers.
+    /// The places of the forgotten objects in `numbers`. A program may still remember their numbers.
     #[serde(skip)]
     forgotten: HashMap<u64, Place>,
+    /// A program may remember the number of an object that still has a name, but no place here.
+    #[serde(skip, default = "is_lacking_after_transfer")]
+    pub(super) lacks_places: bool,
     /// Files that exist no longer.
     #[serde(skip)]
     dead: Vec<Dead>,
@@ -188,6 +191,10 @@ pub(super) struct Table {
     /// Objects that have changed since that was last asked, where somebody asks.
     #[serde(skip)]
     changed: Option<Vec<u64>>,
+}
+
+fn is_lacking_after_transfer() -> bool {
+    true
 }
 
 impl Table {
@@ -204,7 +211,7 @@ impl Table {
         self.records.values()
     }
 
-    /// The numbers of the files and directories that were known, and still have a name.
+    /// The numbers of the objects that were known, and still have a name.
     pub(super) fn forgotten(&self) -> impl Iterator<Item = u64> {
         self.forgotten.keys().copied()
     }
@@ -219,10 +226,12 @@ impl Table {
         if let Some(number) = self.numbers.get(&(region, key)) {
             return *number;
         }
-        if self.numbers.len() >= MAX_NUMBERS {
-            let records = &self.records;
-            self.numbers.retain(|_, number| records.contains_key(number));
+        // A reserved number cannot be derived again. A copied-up file has two keys.
+        if self.numbers.len() >= MAX_NUMBERS + 2 * self.reserved.len() {
+            let (records, reserved) = (&self.records, &self.reserved);
+            self.numbers.retain(|_, it| records.contains_key(it) || reserved.contains(it));
             self.forgotten.clear();
+            self.lacks_places = true;
         }
         let mut number = stable_number(region, &key);
         while number <= ROOT.number
@@ -280,16 +289,16 @@ impl Table {
         free
     }
 
-    /// Gives a reserved number to an object, unless the object is still referenced.
-    pub(super) fn renumber(&mut self, old: &Record, number: u64) {
-        if !self.records.contains_key(&old.number) && !self.records.contains_key(&number) {
-            for key in [old.upper, old.lower.as_ref().map(|lower| lower.key)].into_iter().flatten()
-            {
-                self.numbers.insert((old.region, key), number);
-            }
-            let place = self.forgotten.remove(&old.number);
-            self.forgotten.extend(place.map(|place| (number, place)));
+    /// Gives a reserved number to an object, unless the object is still referenced. Returns the keys that got it.
+    pub(super) fn renumber(&mut self, old: &Record, number: u64) -> Vec<Key> {
+        if self.records.contains_key(&old.number) || self.records.contains_key(&number) {
+            return Vec::new();
         }
+        let keys = Vec::from_iter(old.upper.into_iter().chain(old.lower.as_ref().map(|it| it.key)));
+        self.numbers.extend(keys.iter().map(|key| ((old.region, *key), number)));
+        let place = self.forgotten.remove(&old.number);
+        self.forgotten.extend(place.map(|place| (number, place)));
+        keys
     }
 
     /// The known object that a file is taken for.
@@ -434,6 +443,7 @@ impl Table {
         (upper, lower): (Option<Key>, Option<Lower>),
         gone: bool,
     ) {
+        self.lacks_places = true;
         if !self.records.contains_key(&number) {
             self.insert(number, region, kind, None);
             if let Some(record) = self.records.get_mut(&number) {
@@ -534,6 +544,7 @@ impl Table {
         if let Some(place) = &next {
             self.drop_name(number, place);
         }
+        self.lacks_places |= next.is_none() && !last;
         self.set_place(number, next);
         if let Some(record) = self.records.get_mut(&number) {
             record.gone = last;
@@ -691,7 +702,7 @@ impl Table {
                 }
             }
             let Some((parent, name)) = record.place else { return };
-            if !record.gone && [libc::S_IFREG, libc::S_IFDIR].contains(&record.kind) {
+            if !record.gone {
                 self.forgotten.insert(number, (parent, name));
             }
             let Some(parent_record) = self.records.get_mut(&parent) else { return };

@@ -1,4 +1,4 @@
-//! Carries the inode numbers and change times of regular files and directories into a copy of the tree.
+//! Carries the inode numbers and change times of files into a copy of the tree.
 //!
 //! A number derives from the backing file, so a copy has other numbers. A restored process may compare them with those
 //! that it remembers: SQLite stops writing to a database whose number has changed, and `tar` fails if a file's
@@ -26,7 +26,7 @@ pub struct ChangeTime {
 }
 
 fn is_carried(record: &Record) -> bool {
-    [libc::S_IFREG, libc::S_IFDIR].contains(&record.kind) && record.number != ROOT.number
+    record.number != ROOT.number
 }
 
 fn path_of(table: &Table, mut number: u64) -> Option<PathBuf> {
@@ -39,7 +39,47 @@ fn path_of(table: &Table, mut number: u64) -> Option<PathBuf> {
     (number == ROOT.number).then(|| Path::new("/").join(PathBuf::from_iter(names.iter().rev())))
 }
 
+/// What a copy of the tree replaces besides the writable layer.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct CopyScope {
+    /// The shared folders and volumes.
+    pub shares: bool,
+    /// The image's layers.
+    pub image: bool,
+}
+
 impl HostTree {
+    /// Makes [`Tree::inode_numbers`] complete by walking the tree, if the table has lost names: at a restart of the
+    /// server, beyond its size limit, or with the only known link of a file. Returns false if there are too many files.
+    #[must_use]
+    pub fn complete_numbers(&self, scope: CopyScope) -> bool {
+        if !std::mem::take(&mut self.table().lacks_places) {
+            return true;
+        }
+        let is_copied = |it: &Record| match it.region {
+            super::places::REGION => it.upper.is_some() || scope.image,
+            _ => scope.shares,
+        };
+        // Each holds a reference, except the root.
+        let mut directories = vec![ROOT];
+        while let Some(directory) = directories.pop() {
+            let names = self.record(directory).and_then(|it| self.names(&it));
+            for (name, ..) in names.unwrap_or_default() {
+                let Some(found) = self.lookup(directory, &name).ok().and_then(|it| it.found) else {
+                    continue;
+                };
+                let inode = found.attributes.inode;
+                if self.record(inode).is_ok_and(|it| it.is_directory() && is_copied(&it)) {
+                    directories.push(inode);
+                } else {
+                    self.forget(inode, 1);
+                }
+            }
+            self.forget(directory, u64::from(directory != ROOT));
+        }
+        !self.table().lacks_places
+    }
+
     /// Implements [`Tree::inode_numbers`].
     pub(super) fn list_numbers(&self) -> Vec<(PathBuf, u64)> {
         let table = self.table();
@@ -77,7 +117,9 @@ impl HostTree {
                 continue;
             };
             if free.remove(number) {
-                self.table().renumber(&record, *number);
+                let keys = self.table().renumber(&record, *number);
+                // A restarted daemon could not derive these numbers.
+                keys.iter().for_each(|key| self.note_copy(record.region, key, *number));
             }
             if let Some(old) = times.get(number)
                 && old.modified == now.modified

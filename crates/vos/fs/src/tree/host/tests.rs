@@ -10,6 +10,7 @@ mod layers;
 mod model;
 mod moving;
 mod news;
+mod numbers;
 mod places;
 mod power;
 mod shifting;
