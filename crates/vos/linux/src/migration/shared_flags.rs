@@ -5,6 +5,7 @@
 
 use super::MigrationRequest;
 use crate::Personality;
+use dvs_sys::task::TaskStatus;
 use dvs_sys::{descriptor, process, task};
 use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
@@ -54,6 +55,8 @@ struct Watch {
     origin: u16,
     files: Vec<SharedFile>,
     next_recall: Instant,
+    /// A refused return has been reported.
+    is_reported: bool,
 }
 
 /// The shared files of the processes that have moved from or to this node, by their pids.
@@ -82,7 +85,7 @@ impl SharedFlags {
 impl Personality {
     /// Begins to poll the shared files of a process that has left `origin`.
     pub(super) fn watch_shared_flags(&self, pid: u32, origin: u16, files: Vec<SharedFile>) {
-        let watch = Watch { origin, files, next_recall: Instant::now() };
+        let watch = Watch { origin, files, next_recall: Instant::now(), is_reported: false };
         self.migrations.shared_flags.0.lock().unwrap().insert(pid, watch);
         self.want_ticks();
     }
@@ -112,15 +115,34 @@ impl Personality {
         !self.migrations.shared_flags.0.lock().unwrap().is_empty()
     }
 
+    /// Writes the refusal to the process's standard error, once.
+    fn report_refused_return(&self, pid: u32, reason: &str) {
+        let line = format!(
+            "process {pid} no longer shares O_NONBLOCK with its origin, and cannot return: {reason}; run with --place home"
+        );
+        log::warn!("{line}");
+        let mut watches = self.migrations.shared_flags.0.lock().unwrap();
+        let is_reported =
+            watches.get_mut(&pid).is_none_or(|it| std::mem::replace(&mut it.is_reported, true));
+        drop(watches);
+        // A ghost has closed its standard error, so its parent's is used.
+        let ghost = self.ghosts.lock().unwrap().get(pid).map(|it| it.process);
+        let process = match ghost {
+            Some(ghost) => TaskStatus::read(ghost).map(|it| it.parent).ok(),
+            None => self.process_of(pid).ok(),
+        };
+        if !is_reported && let Some(status) = process.and_then(|it| TaskStatus::read(it).ok()) {
+            crate::supervisor::shared::tell(&status, format!("dvs: {line}\n"));
+        }
+    }
+
     fn recall_for_flags(self: &Arc<Self>, pid: u32, to: u16) {
         let this = Arc::clone(self);
         let recall = move || {
             let status =
                 this.run_on(this.config.node, MigrationRequest::Start { pid, to, tree: true });
             if let Some(Err(super::Refusal::Unsupported(reason))) = status.outcome {
-                log::warn!(
-                    "process {pid} no longer shares O_NONBLOCK with its origin, and cannot return: {reason}"
-                );
+                this.report_refused_return(pid, &reason);
             }
         };
         if let Err(error) = std::thread::Builder::new().name("recall".into()).spawn(recall) {

@@ -420,7 +420,7 @@ fn parse_address(bytes: &[u8]) -> Option<Thing> {
 }
 
 /// Writes a line to a program's standard error if that takes it now.
-pub(super) fn tell(status: &TaskStatus, line: String) {
+pub(crate) fn tell(status: &TaskStatus, line: String) {
     let process = pidfd_open(status.process);
     let Ok(stderr) = process.and_then(|process| duplicate_descriptor(&process, 2)) else { return };
     if dvs_carry::is_kernel_file(&stderr) {

@@ -408,6 +408,24 @@ def flags_that_are_set_elsewhere_return_with_the_process():
 
 
 @check
+def a_refused_return_for_a_flag_is_reported():
+    reader, writer = os.pipe()
+
+    def child():
+        move()
+        os.dup2(writer, 2)
+        with socket.socket() as only_bound:
+            only_bound.bind(('127.0.0.1', 4102))
+            os.set_blocking(writer, False)
+            await_file('/tmp/refusal-seen')
+    _, wait = spawn(child)
+    line = os.read(reader, 4096).decode()
+    assert 'O_NONBLOCK' in line and 'only bound' in line, line
+    os.mkdir('/tmp/refusal-seen')
+    wait()
+
+
+@check
 def a_flag_that_is_set_on_the_origin_ends_a_blocked_read():
     for number, (shared, _) in enumerate([os.pipe(), [it.detach() for it in socket.socketpair()], os.openpty()[::-1]]):
         def child(shared=shared, number=number):
