@@ -73,15 +73,19 @@ cmp followed <(dvs logs it)
 cmp attached <(tail -n "$(wc -l <attached)" followed)
 kill $server
 
-echo '== unread input prevents a move'
+echo '== unread input prevents a checkpoint, and moves along after its writer has detached'
 start reader --nodes 1 -i -- sh -c 'until [ -e read ]; do sleep 0.05; done; read -r line; echo "$line"'
-echo typed | dvs attach reader >typed &
-has_input() { dvs exec reader -- bash -c 'read -t 0 </proc/"$(pgrep -of "^sh -c until")"/fd/0'; }
-eventually has_input
-says 125 'input that it has not read' dvs migrate reader --to n3
+printf 'typed\n\020\021' | dvs attach reader
+says 125 'input that it has not read' dvs checkpoint create reader refused
+dvs migrate reader --to n3
 touch "$shared/read"
-wait $!
-prints typed cat typed
+prints 0 dvs wait reader
+prints typed dvs logs reader
+
+echo '== a detach reports input that could not be delivered'
+start deaf --nodes 1 -i -- sh -c 'exec <&-; touch closed; exec sleep 1000'
+eventually test -e "$shared/closed"
+says 125 'input has not reached' sh -c 'printf "typed\n\020\021" | dvs attach deaf'
 
 echo '== input that is typed during a move arrives'
 dvs node resume n2 >/dev/null

@@ -45,6 +45,9 @@ const LOCKED_FOLDERS_VERSION: u8 = 1;
 /// A list of [`ParkedConnection`], in the same form.
 const CONNECTIONS: &str = "connections";
 const CONNECTIONS_VERSION: u8 = 1;
+/// The bytes that the standard input held when the processes ended, in the same form.
+const INPUT: &str = "input";
+const INPUT_VERSION: u8 = 1;
 /// The name of the log with the pre-copied memory of a moving container.
 pub const PAGES: &str = "pages";
 const DESCRIPTION: &str = "checkpoint.json";
@@ -313,6 +316,12 @@ impl Opened {
         })
     }
 
+    /// What [`store_input`] has added.
+    #[must_use]
+    pub fn input(&self) -> Vec<u8> {
+        read_list(&self.folder, (INPUT, INPUT_VERSION))
+    }
+
     /// Lets the restore go on although [`locked_folders`] have changed.
     pub fn ignore_changes(&mut self) {
         self.ignores_changes = true;
@@ -412,6 +421,19 @@ pub fn store_parked_connections(
 #[must_use]
 pub fn parked_connections(folder: &Path) -> Vec<ParkedConnection> {
     read_list(folder, (CONNECTIONS, CONNECTIONS_VERSION))
+}
+
+/// Adds the standard input that its processes have not read to a complete checkpoint.
+///
+/// # Errors
+/// Its folder cannot be written.
+pub fn store_input(state: &Path, name: &str, input: &[u8]) -> Result<(), Error> {
+    if input.is_empty() {
+        return Ok(());
+    }
+    let folder = folder(state, name)?;
+    let bytes = postcard::to_stdvec(&(INPUT_VERSION, input)).map_err(io::Error::other);
+    bytes.and_then(|it| durable::replace(&folder, INPUT, &it)).map_err(|error| failed(name, &error))
 }
 
 /// Moves the file `state`/[`PAGES`] into the checkpoint [`MOVING`] below `bundle`, if both exist.

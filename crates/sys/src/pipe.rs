@@ -139,6 +139,16 @@ pub fn reopen(fd: impl AsFd, flags: i32) -> Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(result) })
 }
 
+/// Takes what a pipe holds now, given either end of it.
+pub fn drain(fd: impl AsFd) -> Result<Vec<u8>> {
+    let mut bytes = vec![0; available(&fd)?];
+    if !bytes.is_empty() {
+        let length = read(reopen(&fd, libc::O_RDONLY | libc::O_NONBLOCK)?, &mut bytes)?;
+        bytes.truncate(length);
+    }
+    Ok(bytes)
+}
+
 /// Whether two descriptors of this process share one open file description (`kcmp(KCMP_FILE)`).
 pub fn same_description(left: impl AsFd, right: impl AsFd) -> Result<bool> {
     const KCMP_FILE: libc::c_long = 0;

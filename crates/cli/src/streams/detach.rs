@@ -6,7 +6,7 @@ use dvs_engine::syntax::detach_keys::DetachKeys;
 use dvs_sys::pipe;
 use dvs_sys::poll::EventFd;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex};
@@ -56,17 +56,11 @@ impl Shared {
         self.flush(&mut target)
     }
 
-    /// Continues with another pipe, first with what the former one still holds.
+    /// Continues with another pipe, first with what the former one got after the daemon had emptied it.
     fn redirect(&self, to: Option<File>) -> io::Result<()> {
         let mut target = self.target.lock().unwrap();
-        let former = std::mem::replace(&mut target.file, to).map(OwnedFd::from);
-        if let Some(former) = former.filter(|it| pipe::available(it).is_ok_and(|bytes| bytes > 0)) {
-            let mut unread = Vec::new();
-            let reader = pipe::reopen(&former, libc::O_RDONLY | libc::O_NONBLOCK)?;
-            match File::from(reader).read_to_end(&mut unread) {
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-                _ => drop(target.unsent.splice(..0, unread)),
-            }
+        if let Some(former) = std::mem::replace(&mut target.file, to) {
+            target.unsent.splice(..0, pipe::drain(former)?);
         }
         target.is_broken = false;
         self.redirected.notify_all();
@@ -95,6 +89,8 @@ impl Typing {
                     let (passed, found) = keys.feed(piece);
                     own.send(&passed)?;
                     if found {
+                        let is_unsent = !own.target.lock().unwrap().unsent.is_empty();
+                        own.has_lost_input.fetch_or(is_unsent, SeqCst);
                         own.ended.signal()?;
                     }
                     Ok(!found)
@@ -122,11 +118,11 @@ impl Typing {
         spawned.map(drop).map_err(|error| Failure::new(format!("copying input: {error}")))
     }
 
-    /// Fails if input has not reached the program because of a move.
+    /// Fails if input has not reached the program because of a move, or of a detach during one.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if self.0.has_lost_input.load(SeqCst) {
             return Err(Failure::new(
-                "input has not reached the container since its home moved; see where it is with dvs ls, and attach on that host",
+                "the last input has not reached the container, whose home has moved or whose input is closed; find it with dvs ls, and attach on that host",
             ));
         }
         Ok(())

@@ -40,7 +40,7 @@ impl Host {
                 "checkpoint {name} is complete, but {container} has not ended; see: dvs ls"
             )));
         }
-        Ok(())
+        asked.map_or(Ok(()), |_| entry.store_unread_input(&self.config().state, name))
     }
 
     /// Starts a stopped container from a checkpoint, whose files replace its own.

@@ -9,6 +9,7 @@ pub(crate) mod attach;
 mod checkpoints;
 pub(crate) mod health;
 mod helper;
+mod input;
 pub mod portable;
 mod pump;
 mod relocation;
@@ -96,6 +97,8 @@ struct State {
     pid: Option<u32>,
     /// Its standard input or terminal, for `attach`.
     input: Option<OwnedFd>,
+    /// What that pipe held at the end of the last run.
+    unread_input: Vec<u8>,
     /// A user asked for its end.
     asked: bool,
     /// See [`Entry::wind_down`].
@@ -454,6 +457,7 @@ impl Entry {
                 program: None,
                 pid: None,
                 input: None,
+                unread_input: Vec::new(),
                 asked: false,
                 node_stops: false,
                 visited: false,

@@ -283,7 +283,9 @@ impl Entry {
         let is_terminal = program.terminal.is_some();
         if !is_terminal {
             if open_input {
-                let (reader, writer) = std::io::pipe().map_err(io)?;
+                let unread = self.lock().checkpoint.as_ref().map(|it| it.input());
+                let (reader, writer) =
+                    super::input::pipe_with(&unread.unwrap_or_default()).map_err(io)?;
                 descriptors.push(reader.into());
                 input = Some(writer.into());
             } else {
@@ -418,7 +420,7 @@ impl Entry {
         let ended = started.program.wait();
         self.output.stop_throttling();
         // The way to the input keeps a terminal's other side open.
-        self.lock().input = None;
+        self.lock().close_input();
         if output.recv_timeout(OUTPUT_PATIENCE).is_err() {
             log::warn!("container {}: somebody still holds its output", self.name());
         }

@@ -270,7 +270,12 @@ impl Departure<'_> {
         let (suspended, sent) = crate::page_stream::pump(suspend, forward).map_err(failed)?;
         self.moved.bytes += sent.as_ref().unwrap_or(&0);
         match (suspended, sent.map(drop).map_err(failed)) {
-            (Ok(frozen), sent) => Ok((frozen, sent)),
+            (Ok(frozen), sent) => {
+                // Without processes there is no checkpoint.
+                let stored = checkpoints::describe(bundle, checkpoints::MOVING)
+                    .map_or(Ok(()), |_| self.entry.store_unread_input(bundle, checkpoints::MOVING));
+                Ok((frozen, sent.and(stored.map_err(Failure::from))))
+            }
             (Err(_), Err(failure)) => Err(ErrorKind::Unavailable
                 .error(format!("container {name} did not move to {to}: {failure}"))),
             (Err(error), Ok(())) => Err(ErrorKind::Conflict.error(format!(

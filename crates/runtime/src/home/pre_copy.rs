@@ -5,6 +5,7 @@ use super::checkpoints::Purpose;
 use crate::net::handover::Step;
 use dvs_api::Error;
 use dvs_api::protocol::Failure;
+use dvs_api::settings::Settings;
 use dvs_api::sync::lock;
 use dvs_checkpoint::PageLog;
 use dvs_linux::migration::{Copied, PreCopy};
@@ -33,6 +34,7 @@ fn pre_copy<'a>(
         copied: earlier.copied.into(),
         max_rounds,
         park: None,
+        carries_input: false,
         frozen: Instant::now().into(),
     })
 }
@@ -54,8 +56,12 @@ impl Home {
         // The writes of a process can be tracked for only one log.
         let mut increments = lock(&self.increments);
         *increments = Increments::default();
-        let pre_copy =
-            PreCopy { park: Some(&park), ..pre_copy(pages, Increments::default(), usize::MAX)? };
+        let pre_copy = PreCopy {
+            park: Some(&park),
+            // The daemon has given such a pipe to its one writer.
+            carries_input: !Settings::of(&self.facts().options)?.input_once,
+            ..pre_copy(pages, Increments::default(), usize::MAX)?
+        };
         self.hand_over(&Step::Prepare);
         self.save_processes((folder, MOVING), Purpose::Move, Some(&pre_copy))?;
         Ok(lock(&pre_copy.frozen).elapsed())

@@ -97,6 +97,8 @@ pub struct PreCopy<'a> {
     pub max_rounds: usize,
     /// Gets the sockets of the outside connections, once it is certain that the processes end.
     pub park: Option<&'a Park<'a>>,
+    /// The caller saves what the standard input holds once the processes have ended, so that is not refused.
+    pub carries_input: bool,
     /// When the last freeze began.
     pub frozen: Mutex<Instant>,
 }
@@ -303,8 +305,10 @@ impl Personality {
         let mut silenced = Silenced::default();
         let park = pre_copy.and_then(|it| it.park);
         let mut outside = park.map(|_| Vec::new());
+        let carries_input = pre_copy.is_some_and(|it| it.carries_input);
+        let frozen = Vec::from_iter(&trees);
         let files =
-            self.store_files(roots[0], &Vec::from_iter(&trees), &mut silenced, outside.as_mut())?;
+            self.store_files(roots[0], &frozen, &mut silenced, outside.as_mut(), carries_input)?;
         let mapped = trees.iter().map(|frozen| frozen.sync_files()).collect::<Result<Vec<_>>>()?;
         shared.locked.lock().unwrap().clear();
         let (mut archive, mut pids, mut checksums) = (None, Vec::new(), Vec::new());

@@ -65,6 +65,18 @@ fn check_pipes(trees: &[Vec<External>], roots: &[&Frozen]) -> Result<()> {
     }
 }
 
+/// Refuses a standard input with unread data.
+fn check_input(file: &External) -> Result<()> {
+    let is_input =
+        file.path.starts_with(b"pipe:") && file.flags & libc::O_ACCMODE == libc::O_RDONLY;
+    if is_input && pipe::available(&file.fd)? > 0 {
+        return Err(Error::Busy(
+            "it has input that it has not read yet; try again when it has caught up".into(),
+        ));
+    }
+    Ok(())
+}
+
 /// Whether a row of `/proc/net/tcp` is a connection inside the container whose data no descriptor reaches: it has not
 /// been accepted yet, or was closed before its peer could take everything.
 fn is_unowned(row: &str) -> bool {
@@ -147,9 +159,13 @@ impl Personality {
         trees: &[&Frozen],
         silenced: &mut Silenced,
         mut outside: Option<&mut Vec<(Token, OwnedFd)>>,
+        carries_input: bool,
     ) -> Result<Vec<Vec<Stored>>> {
         let externals = trees.iter().map(|it| it.externals()).collect::<Result<Vec<_>>>()?;
         check_pipes(&externals, trees)?;
+        if !carries_input {
+            externals.iter().flatten().try_for_each(check_input)?;
+        }
         if self.member().is_ok() {
             check_connections(process)?;
         }
@@ -189,11 +205,6 @@ impl Personality {
     ) -> Result<Stored> {
         if file.path.starts_with(b"pipe:") {
             let is_input = file.flags & libc::O_ACCMODE == libc::O_RDONLY;
-            if is_input && pipe::available(&file.fd)? > 0 {
-                return Err(Error::Busy(
-                    "it has input that it has not read yet; try again when it has caught up".into(),
-                ));
-            }
             return Ok(Stored::Standard(if is_input { 0 } else { 1 + u8::from(file.number == 2) }));
         }
         let info = SocketInfo::of(&file.fd).ok().filter(|info| info.family != libc::AF_UNIX);
