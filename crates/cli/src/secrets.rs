@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 /// `dvs secret ...` and `dvs config ...`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SecretCommand {
-    /// Store one in the cluster, encrypted. It cannot be changed afterwards.
+    /// Store a secret or config in the cluster, encrypted. It cannot be changed afterwards.
     #[command(after_help = "Examples:
   printf %s \"$PASSWORD\" | dvs secret create db-password -
   dvs config create nginx-v2 ./nginx.conf
@@ -24,14 +24,14 @@ The content is taken byte for byte, and may have up to 60 KiB.")]
         /// A label.
         #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = syntax::label)]
         label: Vec<(String, String)>,
-        /// Its name.
+        /// The name of the secret or config.
         name: String,
         /// The file with its content; - is standard input.
         file: PathBuf,
         #[command(flatten)]
         list: ListArguments,
     },
-    /// List them.
+    /// List the secrets or configs.
     #[command(
         visible_alias = "list",
         after_help = "Examples:\n  dvs secret ls\n  dvs config ls --json"
@@ -43,7 +43,7 @@ The content is taken byte for byte, and may have up to 60 KiB.")]
         #[command(flatten)]
         list: ListArguments,
     },
-    /// Describe them as JSON. Only a config's content is shown.
+    /// Describe secrets or configs as JSON. Only a config's content is shown.
     #[command(
         after_help = "Examples:\n  dvs secret inspect db-password\n  dvs config inspect nginx-v2 | jq -r '.[0].content'"
     )]
@@ -54,7 +54,7 @@ The content is taken byte for byte, and may have up to 60 KiB.")]
         #[command(flatten)]
         list: ListArguments,
     },
-    /// Remove those that no container or service uses.
+    /// Remove secrets or configs that no container or service uses.
     #[command(
         visible_alias = "remove",
         after_help = "Examples:\n  dvs secret rm db-password\n  dvs config rm nginx-v1"

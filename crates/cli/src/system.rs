@@ -16,10 +16,10 @@ pub(crate) enum SystemCommand {
     /// Show the disk space that the caches of this host use.
     #[command(after_help = "Examples:\n  dvs system df\n  dvs system df --json")]
     Df(ListArguments),
-    /// Empty the caches of this host. Containers, images and volumes stay.
+    /// Empty the caches of this host. Containers, images and volumes are not removed.
     #[command(after_help = "Examples:\n  dvs system prune")]
     Prune {
-        /// Accepted for Docker's scripts; nothing is asked.
+        /// Accepted for compatibility with Docker; there is no prompt.
         #[arg(short, long)]
         force: bool,
         #[command(flatten)]

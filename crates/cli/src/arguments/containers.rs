@@ -12,23 +12,23 @@ use std::path::PathBuf;
 /// What `run` knows of a container's life.
 #[derive(Debug, Args)]
 pub(crate) struct LifeArguments {
-    /// Run in the background, and print its name. dvs logs shows its output.
+    /// Run in the background, and print the container's name. dvs logs shows its output.
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// With -it: keep it as -d does, and stay attached until these keys are typed, such as ctrl-p,ctrl-q.
+    /// With -it: run a detached container as -d does, but attach to it until these keys are typed, such as ctrl-p,ctrl-q.
     #[arg(long, value_name = "KEYS", requires_all = ["interactive", "tty"])]
     #[arg(conflicts_with_all = ["detach", "rm", "hosts", "stats"])]
     pub(crate) detach_keys: Option<String>,
     /// With -d: print the name as JSON.
     #[arg(long, requires = "detach")]
     pub(crate) json: bool,
-    /// With -d: remove it when it exits.
+    /// With -d: remove the container when it exits.
     #[arg(long)]
     pub(crate) rm: bool,
     /// With -d: the restart policy, one of no, on-failure[:N], always, unless-stopped.
     #[arg(long, value_name = "POLICY", default_value = "no")]
     pub(crate) restart: String,
-    /// With -d and --image: keep it on this many hosts. If its home is lost, another one applies --restart.
+    /// With -d and --image: store the container's files on this many hosts. If its home is lost, another host applies --restart.
     #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies, requires = "detach")]
     pub(crate) copies: Option<u8>,
     /// With --copies: fsync waits while fewer copies are in sync, also on its volumes [default: 1].
@@ -43,25 +43,25 @@ pub(crate) struct LifeArguments {
     /// A label, for lists and filters.
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub(crate) label: Vec<String>,
-    /// Labels from a file, one a line.
+    /// Read labels from a file, one per line.
     #[arg(long, value_name = "FILE")]
     pub(crate) label_file: Vec<PathBuf>,
-    /// Signal that stops its program [default: TERM].
+    /// Signal that stops the container's first program [default: TERM].
     #[arg(long, value_name = "SIGNAL")]
     pub(crate) stop_signal: Option<String>,
-    /// Seconds from that signal until it is killed [default: 10].
+    /// Seconds from the stop signal until the container is killed [default: 10].
     #[arg(long, value_name = "S")]
     pub(crate) stop_timeout: Option<u32>,
     /// Program to run in place of CMD's first word, which becomes its first argument; empty: none.
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) entrypoint: Option<OsString>,
-    /// A resource limit of its programs, such as nofile=1024:4096.
+    /// A resource limit of the container's programs, such as nofile=1024:4096.
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]
     pub(crate) ulimit: Vec<String>,
     /// Run a built-in init as pid 1; with --init=false the program is pid 1 itself [default: true].
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
     pub(crate) init: Option<bool>,
-    /// With -d: a shell command that checks its health; status 0 is healthy.
+    /// With -d: a shell command that checks the container's health; status 0 is healthy.
     #[arg(long, value_name = "CMD")]
     pub(crate) health_cmd: Option<String>,
     /// Do not run the image's health check.
@@ -73,7 +73,7 @@ pub(crate) struct LifeArguments {
     /// Timeout of one check [default: the image's, or 30s].
     #[arg(long, value_name = "TIME")]
     pub(crate) health_timeout: Option<String>,
-    /// Consecutive failures that make it unhealthy [default: the image's, or 3].
+    /// Consecutive failures that make the container unhealthy [default: the image's, or 3].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) health_retries: Option<u32>,
     /// Failures do not count in this time after the start [default: the image's, or 0s].
@@ -118,14 +118,14 @@ impl Default for LifeArguments {
 /// Arguments of `dvs dc ls`, `dvs ls` and `dvs ps -a`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  dvs dc ls
-  dvs dc ls -a --filter status=exited
-  dvs dc ls -q --filter label=app=shop
-  dvs dc ls -a --json
-  dvs dc ls --cluster       on all hosts, as NODE/NAME, which other commands accept
+  dvs ls
+  dvs ls -a --filter status=exited
+  dvs ls -q --filter label=app=shop
+  dvs ls -a --json
+  dvs ls --cluster       on all hosts, as NODE/NAME, which other commands accept
 
 Filters: name=PART, status=created|running|paused|restarting|exited, exited=CODE, health=WORD,
-node=NAME, label=NAME[=VALUE]. Several of one kind: any of them; of different kinds: all.")]
+node=NAME, label=NAME[=VALUE]. A container must match one filter of each kind given.")]
 pub(crate) struct ContainersArguments {
     /// Include the containers of all hosts of the cluster.
     #[arg(long)]
@@ -133,7 +133,7 @@ pub(crate) struct ContainersArguments {
     /// Include stopped containers.
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Only the names.
+    /// Print only the names.
     #[arg(short, long)]
     pub(crate) quiet: bool,
     /// List only the containers that match.
@@ -173,16 +173,16 @@ pub(crate) struct NamesArguments {
   dvs logs --since 10m --timestamps web
   dvs logs --json web
 
-Kept are the last 4 to 8 MiB that a detached container has written.
+The log holds the last 4 to 8 MiB of a detached container's output.
 With --json each line is an object: time, stream, text.")]
 pub(crate) struct LogsArguments {
     /// Keep printing until the container exits.
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Nothing older: a time (2026-01-31T10:00:00Z, or seconds since 1970) or how long ago (10m).
+    /// Print only lines since a time (2026-01-31T10:00:00Z, or seconds since 1970) or a duration ago (10m).
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
-    /// Only so many of the last lines; all or -1: every one.
+    /// Print only the last N lines; all or -1 prints every line.
     #[arg(
         short = 'n',
         long,
@@ -209,12 +209,12 @@ pub(crate) struct LogsArguments {
   dvs restart -s INT web
 
 The first program gets TERM (or its --stop-signal); what still runs after 10 s (or its
---stop-timeout) is ended by force.")]
+--stop-timeout) is killed.")]
 pub(crate) struct StopArguments {
-    /// Seconds until it is killed.
+    /// Seconds to wait before killing the container.
     #[arg(short, long, value_name = "S", visible_alias = "timeout")]
     pub(crate) time: Option<u32>,
-    /// Signal in place of the container's.
+    /// Send this signal instead of the container's stop signal.
     #[arg(short, long, value_name = "SIGNAL")]
     pub(crate) signal: Option<String>,
     #[command(flatten)]
@@ -227,9 +227,9 @@ pub(crate) struct StopArguments {
   dvs kill web
   dvs kill -s HUP web
 
-KILL ends everything in it; any other signal goes to its first program.")]
+KILL goes to all processes of the container; any other signal goes to its first program.")]
 pub(crate) struct KillArguments {
-    /// Which signal: a name or number.
+    /// The signal to send, by name or number.
     #[arg(short, long, value_name = "SIGNAL", default_value = "KILL")]
     pub(crate) signal: String,
     #[command(flatten)]
@@ -254,16 +254,16 @@ pub(crate) struct RemoveArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   dvs run -dit --name sh -- bash
-  dvs attach sh                     leave it with ctrl-p ctrl-q
+  dvs attach sh                     detach with ctrl-p ctrl-q
   dvs attach --detach-keys ctrl-x sh
 
-Ends with the container, with its exit code; with 0 when left by the keys. The end of your input
+The command exits with the container's exit code, or with 0 after you detach. The end of your input
 is not passed on, so that others can attach later.")]
 pub(crate) struct AttachArguments {
     /// Do not pass standard input.
     #[arg(long)]
     pub(crate) no_stdin: bool,
-    /// Keys that detach: ctrl-LETTER or characters, with commas between.
+    /// Keys that detach: ctrl-LETTER or characters, separated by commas.
     #[arg(long, value_name = "KEYS", default_value = dvs_engine::syntax::detach_keys::USUAL)]
     pub(crate) detach_keys: String,
     /// The container.
@@ -278,8 +278,9 @@ pub(crate) struct AttachArguments {
   dvs stats --no-stream web
   dvs stats --json
 
-One line for a container and node. CPU % is of one CPU: two busy ones are 200. Memory is what its
-processes have resident, pages that they share counted for each. With --json one object a line.")]
+Each line is one container on one node. CPU % is relative to one CPU: two busy CPUs are 200.
+Memory is the sum of the processes' resident sets, so a shared page counts for each process.
+With --json each line is an object.")]
 pub(crate) struct StatsArguments {
     /// Include the containers of all hosts of the cluster.
     #[arg(long)]
@@ -302,11 +303,11 @@ pub(crate) struct StatsArguments {
 #[command(after_help = "Examples:
   dvs metrics                        once, to standard output
   dvs metrics --listen 9117          at http://127.0.0.1:9117/metrics, until ^C
-  dvs metrics --listen 10.0.0.1:9117 for a Prometheus on another host: whoever reaches it can read
+  dvs metrics --listen 10.0.0.1:9117 for a Prometheus on another host; there is no authentication
 
 The format is that of Prometheus; docs/reference/metrics.md lists names and units.")]
 pub(crate) struct MetricsArguments {
-    /// Serve them by HTTP at this port, of this machine alone unless an address is given.
+    /// Serve the metrics over HTTP at this port; on 127.0.0.1 unless an address is given.
     #[arg(long, value_name = "[IP:]PORT", value_parser = listening)]
     pub(crate) listen: Option<SocketAddr>,
 }
@@ -324,15 +325,15 @@ pub(crate) fn listening(text: &str) -> Result<SocketAddr, String> {
   dvs events --filter container=web --filter event=die
 
 The actions are listed in docs/reference/metrics.md.
-Each daemon keeps its last 4096 events. With --json one object a line.")]
+Each daemon keeps its last 4096 events. With --json each line is an object.")]
 pub(crate) struct EventsArguments {
     /// Include the containers of all hosts of the cluster.
     #[arg(long)]
     pub(crate) cluster: bool,
-    /// Those from then on: a time, or how long ago.
+    /// Print events since this time, or since a duration ago (10m).
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
-    /// End at this time: a time, or how long ago (0s: now).
+    /// Stop at this time, or at a duration ago (0s: now).
     #[arg(long, value_name = "TIME")]
     pub(crate) until: Option<String>,
     /// Only matching events: container=NAME, event=ACTION, node=NAME, type=container.
@@ -347,25 +348,25 @@ pub(crate) struct EventsArguments {
 #[command(after_help = "Examples:
   dvs update --cpus 1.5 --memory 2g web
   dvs update --restart unless-stopped web
-  dvs update --pids -1 web            no limit any more
+  dvs update --pids -1 web            remove the limit
   dvs update --nodes 4 build          add or remove nodes; processes migrate
   dvs update --copies 3 db            for a replicated container and its volumes
 
-Limits take effect at once. A container that was run without -d and without any limit can get none.")]
+Limits take effect at once. A container started with neither -d nor a limit cannot be limited later.")]
 pub(crate) struct UpdateArguments {
-    /// CPUs it may use on each node; -1: all.
+    /// CPUs the container may use on each node; -1: all.
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) cpus: Option<String>,
-    /// Memory it may use on each node; -1: all.
+    /// Memory the container may use on each node; -1: all.
     #[arg(short, long, value_name = "SIZE", allow_negative_numbers = true)]
     pub(crate) memory: Option<String>,
-    /// Processes and threads it may have on each node; -1: any number.
+    /// Processes and threads the container may have on each node; -1: any number.
     #[arg(long, value_name = "N", alias = "pids-limit", allow_negative_numbers = true)]
     pub(crate) pids: Option<String>,
     /// The restart policy.
     #[arg(long, value_name = "POLICY")]
     pub(crate) restart: Option<String>,
-    /// On how many nodes; with MIN:MAX the number follows the load, with `all` the cluster.
+    /// Number of nodes; with MIN:MAX it follows the load, and with `all` the size of the cluster.
     #[arg(short, long, value_name = "N|MIN:MAX|all", value_parser = node_count)]
     pub(crate) nodes: Option<NodeCount>,
     /// Use only these nodes of the cluster; '': any.
@@ -393,9 +394,9 @@ fn node_count(text: &str) -> Result<NodeCount, String> {
   dvs cp ./site/. web:/srv           the content of the folder
   dvs cp web:/etc - | tar t          a tar stream
 
-The image needs no program for this. A file takes the name of the target, or goes into it where that
-is a folder; so does a folder. Copied out are files, folders and links, as your own and
-without set-user-id bits; copied in they belong to its root.")]
+The image needs no tar or other program. If TO is a folder, FROM is copied into it; otherwise the
+copy is named TO. Files, folders and links that are copied out belong to you and lose their
+set-user-id bits. Those copied in belong to the container's root user.")]
 pub(crate) struct CopyArguments {
     /// From: PATH, CONTAINER:PATH, or - for a tar stream from standard input.
     #[arg(value_name = "FROM", allow_hyphen_values = true)]
@@ -403,7 +404,7 @@ pub(crate) struct CopyArguments {
     /// To: PATH, CONTAINER:PATH, or - for a tar stream to standard output.
     #[arg(value_name = "TO", allow_hyphen_values = true)]
     pub(crate) to: OsString,
-    /// If FROM is a symbolic link, copy what it leads to.
+    /// If FROM is a symbolic link, copy its target.
     #[arg(short = 'L', long)]
     pub(crate) follow_link: bool,
     #[command(flatten)]
@@ -432,7 +433,7 @@ The file is dvs.yaml or a compose file of this folder, unless -f names it:
       place: spread
       depends_on: [db]
 
-See docs/guides/compose.md for what is understood of compose files.")]
+See docs/guides/compose.md for the supported keys of compose files.")]
 pub(crate) struct ProjectArguments {
     /// A compose file, or - for standard input; later ones override earlier ones [default: COMPOSE_FILE, or dvs.yaml
     /// or compose.yaml of this folder or one above it, with its override file].
@@ -460,7 +461,7 @@ pub(crate) struct EndingArguments {
     /// Remove containers of the project that are not in the file any more.
     #[arg(long)]
     pub(crate) remove_orphans: bool,
-    /// Seconds until a container that is stopped is ended by force [default: its own].
+    /// Seconds to wait before killing a container that is being stopped [default: its stop timeout].
     #[arg(short, long, value_name = "S")]
     pub(crate) timeout: Option<u32>,
 }
@@ -472,7 +473,7 @@ pub(crate) struct DownArguments {
     pub(crate) project: ProjectArguments,
     #[command(flatten)]
     pub(crate) ending: EndingArguments,
-    /// Remove the volumes that the project created, too, with all that is in them.
+    /// Also remove the volumes that the project created, with their data.
     #[arg(short, long)]
     pub(crate) volumes: bool,
 }
@@ -484,7 +485,7 @@ pub(crate) struct UpArguments {
     pub(crate) project: ProjectArguments,
     #[command(flatten)]
     pub(crate) ending: EndingArguments,
-    /// Replace the containers although they are as described.
+    /// Replace the containers even if their configuration has not changed.
     #[arg(long)]
     pub(crate) force_recreate: bool,
     /// Build images even if they exist.
@@ -496,10 +497,10 @@ pub(crate) struct UpArguments {
     /// When to ask the registries [default: each service's pull_policy, or missing].
     #[arg(long, value_parser = super::choice::<PullPolicy>())]
     pub(crate) pull: Option<PullPolicy>,
-    /// Accepted as docker has it: services always run detached.
+    /// Accepted for compatibility with Docker; services always run detached.
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Only these, and those that they depend on.
+    /// Only these services and their dependencies.
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }

@@ -55,13 +55,13 @@ pub(crate) fn choice<T: Choice + Send + Sync>() -> impl TypedValueParser<Value =
   dvs run -it -- bash                       a shell inside
   dvs run -d -p 8080:80 --image nginx       an image from a registry; see also: dvs build
   dvs run -d --name web -- python3 -m http.server
-  dvs logs -f web                           what it writes; also: attach, stop, restart, rm
+  dvs logs -f web                           follow its output; also: attach, stop, restart, rm
   dvs exec web -- ps ax                     one more program in a running container
   dvs ps --why                              what runs where, and why there
   dvs --host ssh://me@box ps                the same on another machine
   dvs doctor                                check this host
 
-Exit codes: the program's own; 128+N if signal N ended it; 125 if dvs itself failed;
+Exit codes: the program's own; 128+N if signal N killed it; 125 if dvs itself failed;
 126 if the program cannot be executed; 127 if it was not found."
 )]
 pub(crate) struct CommandLine {
@@ -69,7 +69,7 @@ pub(crate) struct CommandLine {
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) debug: bool,
     /// Run the command on another machine, through ssh: ssh://[USER@]HOST[:PORT][/PATH/TO/dvs].
-    /// Also by the environment variable DVS_HOST.
+    /// It can also be set with the environment variable DVS_HOST.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) host: Option<String>,
     /// What to do.
@@ -281,7 +281,7 @@ pub(crate) enum FsCommand {
 /// Form of the statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum StatsArgument {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// For programs: one JSON object on one line.
     Json,
@@ -293,21 +293,21 @@ pub(crate) struct ProgramArguments {
     /// Keep standard input connected when it is a terminal (pipes and files always are).
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// Give the program a terminal of its own; with -i connected to yours.
+    /// Allocate a pseudo-terminal for the program; with -i it is connected to your terminal.
     #[arg(short, long)]
     pub(crate) tty: bool,
     /// Set an environment variable, or pass yours (-e NAME). Your environment is passed anyway,
     /// except what belongs to your login session (DISPLAY, SSH_AUTH_SOCK, ...) and what looks like a
-    /// secret (*TOKEN*, *SECRET*, *PASSWORD*, *API_KEY*, ...): name those.
+    /// secret (*TOKEN*, *SECRET*, *PASSWORD*, *API_KEY*, ...); pass those with -e.
     #[arg(short, long = "env", value_name = "NAME[=VALUE]")]
     pub(crate) env: Vec<OsString>,
-    /// Read environment variables from a file: NAME=VALUE or NAME a line, # for comments.
+    /// Read environment variables from a file: NAME=VALUE or NAME on each line, # for comments.
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<PathBuf>,
-    /// Working directory inside [default: the current one; for exec the container's].
+    /// Working directory in the container [default: the current one; for exec the container's].
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<PathBuf>,
-    /// User inside: name or number, with group if wanted [default: root; for exec the container's].
+    /// User in the container, by name or number, with an optional group [default: root; for exec the container's].
     #[arg(short, long, value_name = "USER[:GROUP]")]
     pub(crate) user: Option<String>,
 }
@@ -316,17 +316,17 @@ pub(crate) struct ProgramArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   dvs run -- make -j4                    the current folder is shared, so the result is here
-  dvs run --nodes 3 --stats -- make -j6  with nothing running, three nodes for this command
+  dvs run --nodes 3 --stats -- make -j6  three nodes; temporary ones if no node is running
   dvs run --hosts b,me@c -- make -j16    this host and two more, over your ssh
   dvs run --isolated -- make install     all writes stay in the container and vanish with it
   dvs run -v /srv/data:/data:ro -- ls /data
   dvs run --read-only --tmpfs /tmp --cap-drop ALL -- ./server
   dvs run --image alpine -- echo hi      an OCI image, pulled if it is missing
-  dvs run --image ./rootfs -it -- sh     another root than this machine's
+  dvs run --image ./rootfs -it -- sh     a folder as the root file system
   dvs run --layer ./staged -- tool       this machine's root, with ./staged/usr/… in /usr/…
   dvs run --vos wasi -- app.wasm         a WebAssembly module, which sees only the current folder
   dvs run --vos uml --disk d:1g -it      a root shell on a kernel of its own, with a disk
-  dvs run --instances 3 -- ./worker      three copies, each with its DVS_RANK
+  dvs run --instances 3 -- ./worker      three instances, each with its DVS_RANK
   seq 5 | dvs run -- wc -l               pipes and files are connected as they are
   dvs run -d --name web --restart always -- python3 -m http.server
 
@@ -396,21 +396,21 @@ pub(crate) struct RunArguments {
     /// to files repeat. Implies --no-balance.
     #[arg(long, value_name = "N")]
     pub(crate) retry_lost: Option<u8>,
-    /// Network: dc has one address and one localhost over all nodes, and a way outside; none is a
-    /// loopback of its own on each node; host is the host's network. Any other NAME is dc, and finds the
-    /// containers that are in NAME, too, by their names; can be given several times [default: dc].
+    /// The container's network: dc has one address and one localhost across all nodes, with outbound access; none has
+    /// only a separate loopback on each node; host is the host's network. Any other NAME works like dc and also joins
+    /// that named network, whose containers find each other by name. Can be repeated [default: dc].
     #[arg(long, alias = "net", value_name = "dc|none|host|NAME")]
     pub(crate) network: Vec<Network>,
-    /// Another name by which those containers find this one.
+    /// Another name for the container in its named networks.
     #[arg(long, value_name = "NAME")]
     pub(crate) network_alias: Vec<String>,
-    /// Publish a port on this host; without HOSTPORT, or with 0, at a free port.
+    /// Publish a port on this host. Without HOSTPORT, or with 0, a free port is chosen.
     #[arg(short, long, value_name = "[[IP:]HOSTPORT:]PORT[/udp]", group = "published")]
     pub(crate) publish: Vec<String>,
     /// Publish the ports that the image exposes, each at a free port.
     #[arg(short = 'P', long, group = "published")]
     pub(crate) publish_all: bool,
-    /// Publish those ports at every host of the container, not only at this one.
+    /// Publish the ports on every host of the container, not only on this one.
     #[arg(long, requires = "published")]
     pub(crate) publish_everywhere: bool,
     /// Between hosts in this network, send programs' TCP by VXLAN: faster, but unencrypted. Needs root.
@@ -419,10 +419,10 @@ pub(crate) struct RunArguments {
     /// CPUs the container may use on each node, such as 0.5 or 2.
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<String>,
-    /// Memory it may use on each node, such as 512m or 2g.
+    /// Memory the container may use on each node, such as 512m or 2g.
     #[arg(short, long, value_name = "SIZE")]
     pub(crate) memory: Option<String>,
-    /// Processes and threads it may have on each node; -1 or 0: any number.
+    /// Processes and threads the container may have on each node; -1 or 0: any number.
     #[arg(long, value_name = "N", alias = "pids-limit", allow_negative_numbers = true, value_parser = -1..=i64::from(u32::MAX))]
     pub(crate) pids: Option<i64>,
     #[command(flatten)]
@@ -430,10 +430,10 @@ pub(crate) struct RunArguments {
     /// Keep writes to the current folder in the container: it becomes copy-on-write.
     #[arg(long)]
     pub(crate) isolated: bool,
-    /// At the end, report on standard error what ran where.
+    /// When the container exits, report on standard error what ran where.
     #[arg(long, value_enum, num_args = 0..=1, require_equals = true, default_missing_value = "text", value_name = "text|json")]
     pub(crate) stats: Option<StatsArgument>,
-    /// Host name inside [default: the container's name].
+    /// Host name in the container [default: the container's name].
     #[arg(long, value_name = "NAME")]
     pub(crate) hostname: Option<String>,
     /// Shift the monotonic clocks of nodes started for this command, seconds, in turn (for tests).
@@ -499,15 +499,15 @@ impl Default for RunArguments {
   dvs exec -it web -- bash
   tar c . | dvs exec web -- tar x -C /srv")]
 pub(crate) struct ExecArguments {
-    /// Return at once and leave it running; its output is dropped.
+    /// Run the program in the background; its output is discarded.
     #[arg(short, long, conflicts_with_all = ["interactive", "tty"])]
     pub(crate) detach: bool,
-    /// With -it: keys that leave it running, with its output dropped; '' for none.
+    /// With -it: keys that detach from the program, after which its output is discarded; '' for none.
     #[arg(long, value_name = "KEYS", default_value = dvs_engine::syntax::detach_keys::USUAL)]
     pub(crate) detach_keys: String,
     #[command(flatten)]
     pub(crate) program: ProgramArguments,
-    /// The container; `dvs dc ls` lists them.
+    /// The container; `dvs ls` lists them.
     #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
     /// The program and its arguments.
@@ -540,19 +540,19 @@ pub(crate) struct PsArguments {
     /// Include the containers of all hosts of the cluster.
     #[arg(long)]
     pub(crate) cluster: bool,
-    /// Only this container's.
+    /// List only this container's processes.
     #[arg(value_name = "CONTAINER")]
     pub(crate) container: Option<String>,
     /// Show why each process runs on its node.
     #[arg(long)]
     pub(crate) why: bool,
-    /// List the containers instead, ended ones too, as docker ps -a does: dvs dc ls -a.
+    /// List the containers instead, including stopped ones, as `dvs ls -a` does.
     #[arg(short, long, conflicts_with_all = ["container", "why"])]
     pub(crate) all: bool,
     /// List the names of containers instead, as `dvs ls -q` does.
     #[arg(short, long, conflicts_with_all = ["container", "why", "json"])]
     pub(crate) quiet: bool,
-    /// List the containers that fit instead, as `dvs ls --filter` does.
+    /// List the containers that match instead, as `dvs ls --filter` does.
     #[arg(short, long, value_name = "KIND=VALUE", conflicts_with_all = ["container", "why"])]
     pub(crate) filter: Vec<String>,
     /// Whether a container needs any or all of several label filters [default: any].
@@ -617,7 +617,7 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
     /// Restart daemons with this dvs; their containers keep running.
     #[command(after_help = "Examples:
   dvs node restart --all             after an upgrade
-  dvs node restart n1 --force        also if containers end with it")]
+  dvs node restart n1 --force        even if that kills containers")]
     Restart(NodeStopArguments),
     /// Add hosts to this cluster over ssh, or start or upgrade members.
     #[command(
@@ -631,7 +631,7 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
     /// Place work on drained nodes again.
     #[command(after_help = "Examples:\n  dvs node resume b")]
     Resume(NodesArguments),
-    /// Print a token by which another host can join this cluster.
+    /// Print a token with which another host can join this cluster.
     #[command(
         after_help = "Examples:\n  dvs node token\n  dvs node token | ssh b dvs node join --token-file -\n  dvs node token --uses 10 --for 1h\n\nWhoever has the token can join while it is valid: treat it as a password."
     )]
@@ -641,7 +641,7 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
         after_help = "Examples:\n  dvs node join --token-file token\n  dvs node join 10.0.0.1:7117 --token-file -   from standard input\n  dvs node join --token dvs1...                other users see it in the list of processes"
     )]
     Join(NodeJoinArguments),
-    /// Remove nodes from the cluster for good: their certificates are revoked.
+    /// Remove nodes from the cluster permanently; their certificates are revoked.
     #[command(after_help = "Examples:\n  dvs node rm n3")]
     Rm {
         /// The nodes.
@@ -652,10 +652,10 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
     },
     /// Leave this host's cluster.
     #[command(
-        after_help = "Examples:\n  dvs node leave\n\nThe others know this host until it is removed there: dvs node rm NODE."
+        after_help = "Examples:\n  dvs node leave\n\nThe other members list this host until you run dvs node rm NODE on one of them."
     )]
     Leave {
-        /// Also when this host is the cluster's only voter.
+        /// Leave even if this host is the cluster's only voter.
         #[arg(short, long)]
         force: bool,
         #[command(flatten)]
@@ -671,10 +671,10 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
 /// Arguments of `dvs node token`.
 #[derive(Debug, Args)]
 pub(crate) struct NodeTokenArguments {
-    /// How many hosts may join with it.
+    /// How many hosts may join with the token.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) uses: u32,
-    /// How long it is valid: seconds, or with a unit (s, m, h, d).
+    /// How long the token is valid: seconds, or with a unit (s, m, h, d).
     #[arg(long = "for", value_name = "TIME", default_value = "15m")]
     pub(crate) life: String,
     #[command(flatten)]
@@ -684,7 +684,7 @@ pub(crate) struct NodeTokenArguments {
 /// Arguments of `dvs node join`.
 #[derive(Debug, Args)]
 pub(crate) struct NodeJoinArguments {
-    /// Where the host that made the token is reached [default: as the token says].
+    /// Address of the host that created the token [default: the address in the token].
     #[arg(value_name = "HOST[:PORT]")]
     pub(crate) address: Option<String>,
     /// File with the token; - is standard input.
@@ -693,7 +693,7 @@ pub(crate) struct NodeJoinArguments {
     /// The token itself. Other users of this machine can see it; prefer --token-file.
     #[arg(long, value_name = "TOKEN")]
     pub(crate) token: Option<String>,
-    /// Name [default: n2, n3, ...].
+    /// Name of the node [default: n2, n3, ...].
     #[arg(long)]
     pub(crate) name: Option<String>,
     #[command(flatten)]
@@ -722,7 +722,7 @@ pub(crate) struct NodeStartArguments {
     /// Number of nodes.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) count: u16,
-    /// Name, for a single one [default: n1, n2, ...].
+    /// Name of the node, if only one is started [default: n1, n2, ...].
     #[arg(long, conflicts_with = "count")]
     pub(crate) name: Option<String>,
     #[command(flatten)]
@@ -740,10 +740,10 @@ pub(crate) struct NodeStopArguments {
     /// The nodes.
     #[arg(required_unless_present = "all", value_name = "NODE")]
     pub(crate) nodes: Vec<String>,
-    /// All of them.
+    /// All nodes of this host.
     #[arg(long, conflicts_with = "nodes")]
     pub(crate) all: bool,
-    /// Also when containers run on them.
+    /// Proceed even if that kills containers on the nodes.
     #[arg(short, long)]
     pub(crate) force: bool,
     #[command(flatten)]

@@ -6,35 +6,35 @@ use clap::Subcommand;
 /// `dvs network ...`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NetworkCommand {
-    /// List the named networks with this host's containers that are in them.
+    /// List the named networks and this host's containers in each.
     #[command(visible_aliases = ["list"], after_help = "Examples:\n  dvs network ls")]
     Ls(ListArguments),
-    /// Make a network that stays without containers; dvs run --network NAME needs none.
+    /// Create a network that persists without containers; dvs run --network NAME works without this.
     #[command(after_help = "Examples:\n  dvs network create shop")]
     Create {
-        /// A label, if it is new.
+        /// A label; ignored if the network already exists.
         #[arg(long, value_name = "NAME[=VALUE]", value_parser = dvs_engine::syntax::label)]
         label: Vec<(String, String)>,
-        /// Its name, which means the same network on all hosts of a cluster.
+        /// The network's name, which refers to the same network on all hosts of a cluster.
         name: String,
         #[command(flatten)]
         list: ListArguments,
     },
-    /// Remove networks in which no container is.
+    /// Remove networks that have no containers.
     #[command(after_help = "Examples:\n  dvs network rm shop")]
     Rm {
-        /// The names.
+        /// The networks.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]
         list: ListArguments,
     },
-    /// Put a container into a network, also while it runs.
+    /// Connect a container to a network, even while it runs.
     #[command(
         after_help = "Examples:\n  dvs network connect shop db\n  dvs network connect --alias store shop db"
     )]
     Connect {
-        /// Another name by which its neighbours find it.
+        /// Another name for the container in this network.
         #[arg(long, value_name = "NAME")]
         alias: Vec<String>,
         /// The network.
@@ -44,7 +44,7 @@ pub(crate) enum NetworkCommand {
         #[command(flatten)]
         list: ListArguments,
     },
-    /// Take a container out of a network; connections that it has stay.
+    /// Disconnect a container from a network; its established connections remain open.
     #[command(after_help = "Examples:\n  dvs network disconnect shop db")]
     Disconnect {
         /// The network.

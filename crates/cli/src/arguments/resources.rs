@@ -12,13 +12,13 @@ pub(crate) struct ResourceArguments {
     /// CPUs that the container may use on all nodes together; -1 or 0: any number.
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) total_cpus: Option<String>,
-    /// Memory that it may use on all nodes together; -1 or 0: any amount.
+    /// Memory that the container may use on all nodes together; -1 or 0: any amount.
     #[arg(long, value_name = "SIZE", allow_negative_numbers = true)]
     pub(crate) total_memory: Option<String>,
-    /// Processes and threads that it may have on all nodes together; -1 or 0: any number.
+    /// Processes and threads that the container may have on all nodes together; -1 or 0: any number.
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) total_pids: Option<String>,
-    /// Its CPU weight against other containers on the same node [default: 1024].
+    /// The container's CPU weight relative to other containers on the same node [default: 1024].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) cpu_shares: Option<String>,
 }

@@ -14,10 +14,10 @@ pub(crate) struct SandboxArguments {
     /// Mount a file system in memory, separate on each node. Options: exec, ro, size=, mode=, uid=, gid=.
     #[arg(long, value_name = "PATH[:OPTION,...]", value_parser = mounts::tmpfs)]
     pub(super) tmpfs: Vec<Tmpfs>,
-    /// Show a secret at /run/secrets/NAME. The long form is source=NAME,target=PATH,uid=N,gid=N,mode=0400.
+    /// Mount a secret at /run/secrets/NAME. The long form is source=NAME,target=PATH,uid=N,gid=N,mode=0400.
     #[arg(long, value_name = "NAME")]
     pub(super) secret: Vec<String>,
-    /// Show a config at /NAME, or as the same long form says.
+    /// Mount a config at /NAME. The long form is that of --secret.
     #[arg(long, value_name = "NAME")]
     pub(super) config: Vec<String>,
     /// Size of /dev/shm in a container of one node [default: half of the host's memory].

@@ -53,7 +53,7 @@ pub(crate) enum Verb {
         /// Resume the processes of this checkpoint; its files replace the container's.
         #[arg(long, value_name = "NAME")]
         checkpoint: Option<String>,
-        /// Resume although files around a lock in a volume or shared folder have changed.
+        /// Resume even if files have changed next to one that the container had locked in a volume or shared folder.
         #[arg(long, requires = "checkpoint")]
         ignore_changes: bool,
     },

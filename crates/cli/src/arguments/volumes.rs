@@ -6,7 +6,7 @@ use clap::Subcommand;
 /// What a removal does if some users cannot be known.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct UnreachableArguments {
-    /// Remove although a host or the cluster's leader cannot be asked for users. Known users still prevent it.
+    /// Remove even if a host or the cluster's leader is unreachable. A known use by a container or service still prevents removal.
     #[arg(long)]
     ignore_unreachable: bool,
 }
@@ -20,24 +20,24 @@ impl From<UnreachableArguments> for dvs_engine::users::Unreachable {
 /// `dvs volume ...`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
-    /// List the volumes, with the containers that share them.
+    /// List the volumes, with the containers that use them.
     #[command(visible_aliases = ["list"], after_help = "Examples:\n  dvs volume ls")]
     Ls(ListArguments),
-    /// Make volumes; dvs run -v NAME:/PATH does it by itself.
+    /// Create volumes; dvs run -v NAME:/PATH also creates a missing one.
     #[command(
         after_help = "Examples:\n  dvs volume create data\n  dvs volume create --copies 3 orders"
     )]
     Create {
-        /// Keep it on this many hosts of the cluster, for one container at a time on any host.
+        /// Store the volume on this many hosts of the cluster. One container at a time can use it, on any host.
         #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies)]
         copies: Option<u8>,
         /// With --copies: fsync waits while fewer copies are in sync [default: 1].
         #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies, requires = "copies")]
         min_copies: Option<u8>,
-        /// A label, if it is new.
+        /// A label; ignored if the volume already exists.
         #[arg(long, value_name = "NAME[=VALUE]", value_parser = dvs_engine::syntax::label)]
         label: Vec<(String, String)>,
-        /// Their names.
+        /// The names of the new volumes.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]
@@ -50,7 +50,7 @@ pub(crate) enum VolumeCommand {
     Update {
         #[command(flatten)]
         copies: crate::copies::counts::CountArguments,
-        /// The names.
+        /// The volumes.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]
@@ -60,12 +60,12 @@ pub(crate) enum VolumeCommand {
     Backup(crate::volume_archives::backup::BackupArguments),
     /// Create a volume from an archive of dvs volume backup.
     Restore(crate::volume_archives::restore::RestoreArguments),
-    /// Remove volumes with all that is in them, unless a container or service uses them.
+    /// Remove volumes and their data, unless a container or service uses them.
     #[command(after_help = "Examples:\n  dvs volume rm data")]
     Rm {
         #[command(flatten)]
         unreachable: UnreachableArguments,
-        /// The names.
+        /// The volumes.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]

@@ -25,13 +25,13 @@ const TOKEN_LIFE: u64 = 60;
 /// Arguments of `dvs node add`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddArguments {
-    /// As your ssh knows them. Nothing has to be installed there.
+    /// The hosts, as ssh destinations. Nothing has to be installed there.
     #[arg(required = true, value_name = "[USER@]HOST")]
     hosts: Vec<String>,
     /// Name of the node, for a single host [default: the host's].
     #[arg(long)]
     name: Option<String>,
-    /// Restart a node that runs there also if containers end with it.
+    /// Restart a node that is running there even if that kills its containers.
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]

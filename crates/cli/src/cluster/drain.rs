@@ -33,10 +33,10 @@ pub(crate) struct NodesArguments {
 pub(crate) struct DrainArguments {
     #[command(flatten)]
     nodes: NodesArguments,
-    /// Return only when no container has a part on them, and no connection enters there.
+    /// Wait until no container uses the nodes and no connection enters through them.
     #[arg(long)]
     wait: bool,
-    /// Move running processes and detached containers to other nodes, and name what cannot move.
+    /// Move running processes and detached containers to other nodes, and report what cannot move.
     #[arg(long)]
     migrate: bool,
 }

@@ -23,7 +23,7 @@ pub(crate) enum CheckpointCommand {
         container: String,
         /// The name of the checkpoint.
         name: String,
-        /// Let the container run on afterwards.
+        /// Leave the container running afterwards.
         #[arg(long)]
         leave_running: bool,
         #[command(flatten)]
@@ -32,7 +32,7 @@ pub(crate) enum CheckpointCommand {
     /// List the checkpoints of this host.
     #[command(visible_alias = "list", after_help = "Examples:\n  dvs checkpoint ls")]
     Ls(ListArguments),
-    /// Remove checkpoints; containers that were started from them run on.
+    /// Remove checkpoints; containers that were started from them keep running.
     #[command(after_help = "Examples:\n  dvs checkpoint rm friday")]
     Rm {
         /// The checkpoints.

@@ -12,13 +12,13 @@ use std::path::Path;
 /// `dvs snapshot ...`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Keep a detached container's files, without shared folders; it is paused meanwhile.
+    /// Save a detached container's files, without shared folders. The container is paused meanwhile.
     #[command(after_help = "Examples:\n  dvs snapshot create db before-upgrade")]
     Create {
-        /// Which container.
+        /// The container.
         #[arg(value_name = "CONTAINER")]
         container: String,
-        /// What the snapshot is to be called.
+        /// The name of the snapshot.
         name: String,
         #[command(flatten)]
         list: ListArguments,
@@ -26,10 +26,10 @@ pub(crate) enum SnapshotCommand {
     /// List the snapshots of this host.
     #[command(visible_alias = "list", after_help = "Examples:\n  dvs snapshot ls")]
     Ls(ListArguments),
-    /// Remove snapshots; containers that were started from them go on.
+    /// Remove snapshots; containers that were started from them keep running.
     #[command(after_help = "Examples:\n  dvs snapshot rm before-upgrade")]
     Rm {
-        /// The names.
+        /// The snapshots.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]

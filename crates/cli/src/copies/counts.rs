@@ -9,7 +9,7 @@ use dvs_engine::syntax::copies as count;
 /// The flags of `dvs update` and `dvs volume update`.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct CountArguments {
-    /// Keep it on this many hosts, from 2 to 5. Copies are added or removed in the background.
+    /// Store the files on this many hosts, from 2 to 5. Copies are added or removed in the background.
     #[arg(long, value_name = "N", value_parser = count)]
     copies: Option<u8>,
     /// Make fsync wait while fewer copies are in sync.

@@ -15,7 +15,7 @@ pub(crate) struct GuestArguments {
     /// [default: linux].
     #[arg(long, value_name = "GUEST", value_parser = choice::<Vos>())]
     pub(crate) vos: Option<Vos>,
-    /// Start N copies of the command over the container's nodes. Each finds its rank, from 0, in DVS_RANK, and N in
+    /// Start N instances of the command across the container's nodes. Each finds its rank, from 0, in DVS_RANK, and N in
     /// DVS_INSTANCES.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_INSTANCES)))]
     pub(crate) instances: Option<u16>,

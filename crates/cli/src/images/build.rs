@@ -54,10 +54,10 @@ pub(crate) struct BuildArguments {
     /// A file or variable for RUN --mount=type=secret.
     #[arg(long, value_name = "id=ID,src=FILE|env=NAME")]
     secret: Vec<String>,
-    /// Execute every step.
+    /// Do not use the build cache.
     #[arg(long)]
     no_cache: bool,
-    /// Execute every step of these stages.
+    /// Do not use the build cache for these stages.
     #[arg(long, value_name = "STAGE,...", value_delimiter = ',')]
     no_cache_filter: Vec<String>,
     /// What a name in FROM or --from stands for: a folder, a git URL or docker-image://IMAGE.
@@ -81,7 +81,7 @@ pub(crate) struct BuildArguments {
     /// The network of RUN steps.
     #[arg(long, value_parser = ["default", "none", "host"])]
     network: Option<String>,
-    /// Must be this machine's.
+    /// The target platform, which must be this machine's.
     #[arg(long, value_name = "OS/ARCH")]
     platform: Option<Platform>,
     #[command(flatten)]

@@ -23,7 +23,7 @@ pub(crate) struct ImagesArguments {
     /// Only images without, or with, a tag.
     #[arg(short, long, value_parser = ["dangling=true", "dangling=false"])]
     filter: Option<String>,
-    /// Only the ids.
+    /// Print only the ids.
     #[arg(short, long)]
     quiet: bool,
     /// Show the digests that the images have in their registries.
@@ -32,7 +32,7 @@ pub(crate) struct ImagesArguments {
     /// Show whole ids.
     #[arg(long)]
     no_trunc: bool,
-    /// Accepted as Docker has it; there are no intermediate images.
+    /// Accepted for compatibility with Docker; there are no intermediate images.
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]

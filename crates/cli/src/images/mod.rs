@@ -43,13 +43,13 @@ pub(crate) enum ImageCommand {
     /// Remove unused images that have no tag.
     #[command(after_help = "Examples:\n  dvs image prune\n  dvs image prune --all --build-cache")]
     Prune {
-        /// Also unused images with a tag. On a terminal, this asks first.
+        /// Also remove unused images with a tag. On a terminal, this asks first.
         #[arg(short, long)]
         all: bool,
-        /// Also cached build steps and cache mounts.
+        /// Also remove cached build steps and cache mounts.
         #[arg(long)]
         build_cache: bool,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(short, long)]
         force: bool,
         #[command(flatten)]

@@ -24,19 +24,19 @@ const MAX_HELD_OUTPUT: usize = 1 << 20;
 /// Where the steps of a build run.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Placement {
-    /// On how many nodes RUN steps run [default: all nodes of the cluster, or one].
+    /// Number of nodes for RUN steps [default: all nodes of the cluster, or one].
     #[arg(short, long, value_name = "N|MIN:MAX")]
     pub(crate) nodes: Option<NodeRange>,
     /// Use only these nodes of the cluster.
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', conflicts_with = "hosts")]
     on: Vec<String>,
-    /// Use this host and these, which are reached by your ssh.
+    /// Use this host and these, over ssh.
     #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', conflicts_with = "nodes")]
     hosts: Vec<String>,
     /// Where programs run [default: load].
     #[arg(long, value_parser = choice::<Policy>())]
     place: Option<Policy>,
-    /// After each RUN step, tell what ran where.
+    /// After each RUN step, report what ran where.
     #[arg(long)]
     stats: bool,
 }

@@ -16,7 +16,7 @@ pub(crate) struct PortArguments {
     /// The container.
     #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
-    /// Only where this port of the container is published.
+    /// Print only the addresses of this port of the container.
     #[arg(value_name = "PORT[/PROTOCOL]")]
     port: Option<String>,
     #[command(flatten)]

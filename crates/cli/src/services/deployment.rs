@@ -13,7 +13,7 @@ pub(crate) struct Deployment {
     /// global runs one replica on each node [default: replicated].
     #[arg(long, value_parser = ["replicated", "global"])]
     mode: Option<String>,
-    /// How many; with MIN:MAX the number follows the load, and MIN may be 0 [default: 1].
+    /// Number of replicas; with MIN:MAX it follows the load, and MIN may be 0 [default: 1].
     #[arg(long, value_name = "N|MIN:MAX", value_parser = checked("replicas"))]
     replicas: Option<String>,
     /// Keep each replica's CPU between these percentages of its reservation, else its limit, else one core
@@ -38,13 +38,13 @@ pub(crate) struct Deployment {
     /// Spread replicas evenly over the values of a node label.
     #[arg(long, visible_alias = "placement-pref-add", value_name = "spread=node.labels.NAME", value_parser = checked("placement-pref"))]
     placement_pref: Vec<String>,
-    /// Most replicas on one node [default: 0, no limit].
+    /// Maximum number of replicas on one node [default: 0, no limit].
     #[arg(long, value_name = "N", value_parser = checked("replicas-max-per-node"))]
     replicas_max_per_node: Option<String>,
     /// Replace this many replicas at once; 0 is all [default: 1].
     #[arg(long, value_name = "N", value_parser = checked("update-parallelism"))]
     update_parallelism: Option<String>,
-    /// A new replica must stay ready for this long before the update goes on [default: 5s].
+    /// A new replica must stay ready for this long before the update continues [default: 5s].
     #[arg(long, value_name = "TIME", value_parser = checked("update-monitor"))]
     update_monitor: Option<String>,
     /// A further pause between the steps of an update [default: 0s].

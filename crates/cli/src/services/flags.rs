@@ -22,9 +22,9 @@ const HELP: [(&str, &str); 6] = [
     ("env", "Set an environment variable, or pass yours (-e NAME)"),
     (
         "publish",
-        "Reach the replicas at this TCP port of every host; without HOSTPORT, at one from 30000",
+        "Reach the replicas at this TCP port of every host; without HOSTPORT, at a port from 30000 up",
     ),
-    ("hostname", "The beginning of each replica's host name [default: the service's name]"),
+    ("hostname", "The prefix of each replica's host name [default: the service's name]"),
     ("network-alias", "Another name of the service in its networks"),
     ("health-cmd", "A shell command that succeeds in a healthy replica"),
 ];

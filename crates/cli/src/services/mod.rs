@@ -31,12 +31,12 @@ pub(crate) enum ServiceCommand {
   dvs service create --name api --replicas 0:8 --scale-connections 5:20 --network shop --image api
   dvs service create --name job --reserve-cpu 2 --constraint node.labels.disk==ssd -- ./worker
 
-Exit code: 1 if a replica fits no node or keeps failing. The service stays and goes on trying.")]
+Exit code: 1 if a replica fits no node or keeps failing. The service remains and keeps retrying.")]
     Create(Box<CreateArguments>),
     /// List the services.
     #[command(visible_alias = "list", after_help = "Examples:\n  dvs service ls")]
     Ls(lists::Form),
-    /// List the replicas of services, with the reason for each that waits or has ended.
+    /// List the replicas of services, with the reason for each that is waiting or has exited.
     #[command(after_help = "Examples:\n  dvs service ps web")]
     Ps {
         #[command(flatten)]
@@ -80,7 +80,7 @@ Exit code: 1 if the update was rolled back or paused, or a replica fits no node.
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Remove services with their replicas. Named volumes stay.
+    /// Remove services with their replicas. Named volumes are not removed.
     #[command(visible_alias = "remove", after_help = "Examples:\n  dvs service rm web")]
     Rm {
         #[command(flatten)]
@@ -112,7 +112,7 @@ pub(crate) struct Waiting {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CreateArguments {
-    /// The service's name, also in its networks [default: made up].
+    /// The service's name, also in its networks [default: generated].
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
@@ -133,7 +133,7 @@ pub(crate) struct CreateArguments {
 pub(crate) struct UpdateArguments {
     /// The service.
     service: String,
-    /// Replace the replicas even if nothing has changed. This also spreads them anew.
+    /// Replace the replicas even if nothing has changed. This also rebalances them.
     #[arg(long)]
     force: bool,
     /// Remove a constraint.

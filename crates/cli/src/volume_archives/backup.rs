@@ -49,7 +49,7 @@ pub(crate) struct BackupArguments {
     /// Keep the temporary copy in this folder of the volume's host [default: the state folder].
     #[arg(long, value_name = "FOLDER")]
     temp_dir: Option<PathBuf>,
-    /// How long containers may be paused if their writes cannot be followed, as with a bind mount.
+    /// How long containers may be paused if their writes cannot be tracked, as with a bind mount.
     #[arg(long, value_name = "DURATION", default_value = "10s")]
     max_pause: String,
     /// Show no progress.

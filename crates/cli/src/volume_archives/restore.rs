@@ -30,7 +30,7 @@ pub(crate) struct RestoreArguments {
     /// The archive, plain or compressed with gzip or zstd; - is standard input.
     #[arg(short, long, value_name = "FILE")]
     input: PathBuf,
-    /// Keep the volume on this many hosts of the cluster.
+    /// Store the volume on this many hosts of the cluster.
     #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies)]
     copies: Option<u8>,
     /// Show no progress.
