@@ -41,7 +41,7 @@ echo '== with its new host lost, a container gets no twin, and a removed one no 
 pull_plug 2
 eventually holds 'any(.hosts[]; .state == "lost")' on 3 cluster status --json
 for verb in up down; do says 125 'may be on n2' on 3 $verb -f shop.yaml; done
-says 125 'no host in reach has image' on 3 up -f tool.yaml
+says 125 'no reachable host has image' on 3 up -f tool.yaml
 DVS_RUN_DIR=$top/run3 DVS_STATE_DIR=$top/state3 serve --listen 0 --token-file tokens
 answers '503 unavailable' POST /v1/volumes --json '{"name": "data", "copies": 3}'
 stop_server

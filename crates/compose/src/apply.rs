@@ -248,7 +248,7 @@ impl Compose<'_> {
             // The node may still complete it.
             Err(error) if home.is_gone() => Err(failed(
                 service,
-                format!("{error}; this may be done or not, so repeat the command"),
+                format!("{error}; the outcome is unknown, so repeat the command"),
             )),
             Err(error) => {
                 let removed = anonymous

@@ -42,8 +42,8 @@ pub(crate) const SECRETS: &str = "dvs.secrets";
 pub(crate) const DIRECTORY: &str = "dvs.directory";
 
 /// Why keys are refused.
-const WEAKER: &str = "not built yet, and without it there is less confinement than the file asks for; leave it away if that will do";
-const INCOMPLETE: &str = "not built yet; write here what it would bring in";
+const WEAKER: &str = "not supported yet, and without it there is less confinement than the file asks for; remove the key if that is acceptable";
+const INCOMPLETE: &str = "not supported yet; copy the settings that it refers to into this file";
 
 /// The merged files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -91,7 +91,7 @@ impl Compose<'_> {
                 || dependencies
                     .any(|it| it.service == entry.name && it.condition == Condition::Completed)
             {
-                "it is meant to end, and replicas are always replaced".into()
+                "the service is meant to exit, and replicas are always replaced".into()
             } else if let Err(failure) = self
                 .check(entry)
                 .map_or(Ok(()), |mut plan| self.template(entry, &mut plan).map(drop))
@@ -139,7 +139,7 @@ impl Compose<'_> {
         {
             return Err(request::failed(
                 entry,
-                "no host in reach meets deploy.placement.constraints, so nothing would run; correct them, or label a host: dvs node update --label-add",
+                "no reachable host meets deploy.placement.constraints, so nothing would run; correct them, or label a host: dvs node update --label-add",
             ));
         }
         Ok(())

@@ -186,16 +186,16 @@ pub(crate) fn is_so(container: &ContainerDetails, condition: Condition) -> Resul
     let ended = container.state == ContainerState::Exited;
     match condition {
         Condition::Started => Ok(true),
-        Condition::Healthy if ended => never("has ended, and others wait until it is healthy"),
+        Condition::Healthy if ended => never("has exited, and other services wait until it is healthy"),
         Condition::Healthy => match container.health {
             Health::Healthy => Ok(true),
             Health::Starting => Ok(false),
-            Health::Unhealthy => never("is not healthy, and others wait for that"),
-            Health::None => never("has no healthcheck, and others wait until it is healthy"),
+            Health::Unhealthy => never("is not healthy, and other services wait for that"),
+            Health::None => never("has no healthcheck, and other services wait until it is healthy"),
         },
         Condition::Completed if !ended => Ok(false),
         Condition::Completed if container.exit == Some(0) => Ok(true),
-        Condition::Completed => never("has failed, and others wait until it has succeeded"),
+        Condition::Completed => never("has failed, and other services wait until it has succeeded"),
     }
 }
 
@@ -252,7 +252,7 @@ mod tests {
         for (state, health, why) in [
             (Running, Health::Unhealthy, "not healthy"),
             (Running, Health::None, "no healthcheck"),
-            (Exited, Health::Healthy, "has ended"),
+            (Exited, Health::Healthy, "has exited"),
         ] {
             assert!(healthy(state, health).unwrap_err().contains(why));
         }

@@ -57,7 +57,7 @@ impl Compose<'_> {
             let by_name = is_unanimous.then(|| obtain(name).ok()).flatten().filter(|it| *it.id() == version.id);
             let image = by_name.map_or_else(|| obtain(&version.id.to_string()), Ok).map_err(|_| {
                 Failure::new(format!(
-                    "no host in reach has image {}, which is the project's {name}; bring its host back, or choose another with --pull always, --build or dvs tag",
+                    "no reachable host has image {}, which is the project's {name}; bring its host back, or choose another with --pull always, --build or dvs tag",
                     version.id.short()
                 ))
             })?;

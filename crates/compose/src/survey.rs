@@ -162,7 +162,7 @@ impl Survey {
 
 pub(crate) fn on_lost_host(what: &str, node: &str) -> String {
     format!(
-        "{what} is on node {node}, which does not answer; bring that back, or give up what it holds: dvs node rm {node}"
+        "{what} is on node {node}, which does not answer; bring that back, or abandon its data: dvs node rm {node}"
     )
 }
 
@@ -180,7 +180,7 @@ impl Compose<'_> {
         if has_leader {
             self.survey.record = Record::open(self.engine, &project.name, !self.is_dry_run)?;
         } else if is_member {
-            self.engine.warn("the cluster has no leader in reach, so the project's record is not used; see: dvs cluster status");
+            self.engine.warn("the cluster has no reachable leader, so the project's record is not used; see: dvs cluster status");
         }
         let deadline = Instant::now() + FAILOVER_TIMEOUT;
         self.look(project)?;

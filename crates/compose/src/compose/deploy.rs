@@ -58,7 +58,7 @@ pub(super) fn translate(
                 None if ["resources.limits", "restart_policy"].contains(&&*path) => {}
                 None if path == "mode" && field.value == "replicated"
                     || path == "endpoint_mode" && field.value == "vip" => {}
-                None => warnings.push(field.error("not built yet; it has no effect").message),
+                None => warnings.push(field.error("not supported yet; it has no effect").message),
             }
         }
     }

@@ -112,7 +112,7 @@ impl Translator<'_> {
     }
 
     fn ignore(&mut self, field: &Field<'_>) {
-        self.warnings.push(field.error("not built yet; it has no effect").message);
+        self.warnings.push(field.error("not supported yet; it has no effect").message);
     }
 
     fn key(&mut self, service: &Field<'_>, key: &str, field: &Field<'_>) -> Result<(), Failure> {
@@ -441,7 +441,7 @@ fn refusal(service: &Field<'_>, key: &str, field: &Field<'_>) -> Failure {
         "security_opt" | "runtime" => field.error(WEAKER),
         "extends" | "volumes_from" => field.error(INCOMPLETE),
         "privileged" | "devices" | "device_cgroup_rules" | "gpus" => {
-            field.error("a container never gets a privilege of the host; leave it away")
+            field.error("a container never gets a privilege of the host; remove the key")
         }
         _ => service.unknown(
             key,

@@ -122,7 +122,7 @@ fn services_become_words() {
         assert!(db.words.iter().any(|have| have == word), "{word} in {:?}", db.words);
     }
     assert!(db.words.ends_with(&["--", "-c", "sleep 9"].map(String::from)));
-    assert_eq!(project.warnings, ["f: services.web.dns: not built yet; it has no effect"]);
+    assert_eq!(project.warnings, ["f: services.web.dns: not supported yet; it has no effect"]);
     let changed = read(&FILE.replace("sleep 9", "sleep 8")).unwrap();
     assert_ne!(changed.services[0].mark, db.mark);
     assert_eq!(changed.services[1].mark, web.mark);
@@ -177,7 +177,7 @@ fn variables_come_from_files_too() {
     assert_eq!(set, ["A=1", "C=b", "A=own", "B=b"]);
     assert!(web.words.ends_with(&["x", "7", "b"].map(String::from)));
     let [unset, dns] = project.warnings.as_slice() else { panic!("{project:?}") };
-    assert!(unset.contains("NO is not set") && dns.contains("dns: not built"));
+    assert!(unset.contains("NO is not set") && dns.contains("dns: not supported"));
     assert_ne!(with("A=1\nC=other").services[0].mark, web.mark);
     assert_eq!(with("A=1\nC=b # the same").services[0].mark, web.mark);
 }
