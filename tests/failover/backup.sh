@@ -96,7 +96,7 @@ if [ "$rootless" ]; then
     await_writer 4
 fi
 holds '.[0].mounts | any(.path == "/data" and .served_by == "kernel")' dvs inspect w4
-says 125 'the writes of container w4 cannot be followed' dvs volume backup big -o big.tar --max-pause 0s
+says 125 'the writes of container w4 cannot be tracked' dvs volume backup big -o big.tar --max-pause 0s
 check 1m 1 2 4
 if [ -z "$rootless" ]; then
     echo '== the daemon restarts during the pause'
@@ -114,7 +114,7 @@ dvs rm -f w4
 
 echo '== a writer that has a part of the volume by its path'
 dvs run -d --name part --pull never --image base -v "$DVS_STATE_DIR/volumes/big/m:/m" -- sleep 1000
-says 125 'the writes of container part cannot be followed' dvs volume backup big -o big.tar --max-pause 0s
+says 125 'the writes of container part cannot be tracked' dvs volume backup big -o big.tar --max-pause 0s
 eventually holds 'all(.state == "running")' dvs inspect part w1
 check 1m 1 2
 dvs rm -f w1 w2 part

@@ -6,7 +6,7 @@ count=$((${DVS_TEST_HOSTS:-10}))
 make_cluster $count
 
 is_idle() { ! pids "$1" "^dvs-n$1$" | xargs -I{} sh -c 'cat /proc/{}/task/*/comm' | grep -E '^dvk-(dial|read)'; }
-counts_nodes() { [[ $(on "$1" run --nodes 64 -- true 2>&1 || true) = *"and $2 run;"* ]]; }
+counts_nodes() { [[ $(on "$1" run --nodes 64 -- true 2>&1 || true) = *"with only $2 running;"* ]]; }
 spans() { # HOST COUNT: a container with the default nodes has so many, and places programs on them
     on "$1" run --place spread --stats -- sh -c "for i in \$(seq $2); do /bin/true; done" 2>stats
     prints "$2" grep -c 'programs placed' stats

@@ -267,7 +267,7 @@ impl Client {
     pub fn unexpected(&self, response: &Response) -> Failure {
         log::debug!("unexpected answer: {response:?}");
         Failure::new(format!(
-            "{} gave an answer that does not fit; are both of the same version of dvs?",
+            "{} gave an unexpected answer; check that it runs the same version of dvs as this command",
             self.whom
         ))
     }
@@ -308,7 +308,7 @@ impl Client {
                 format!("the connection to {} was lost; see: dvs node ls", self.whom)
             }
             _ if gone => format!(
-                "{} ended unexpectedly; its part of the container is gone (see dvs node logs, or set DVS_LOG=debug)",
+                "{} ended unexpectedly; the container's processes on it are lost (see dvs node logs, or set DVS_LOG=debug)",
                 self.whom
             ),
             _ if timed_out => format!(
@@ -337,7 +337,7 @@ pub fn check_hello(theirs: &Hello, whom: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::new(format!(
-        "{whom} is of dvs {} (protocol {}), this one of {} (protocol {PROTOCOL}); restart the nodes with one version: dvs node restart --all --force",
+        "{whom} runs dvs {} (protocol {}), and this command is dvs {} (protocol {PROTOCOL}); restart the nodes with one version: dvs node restart --all --force",
         theirs.version,
         theirs.protocol,
         env!("CARGO_PKG_VERSION")
@@ -373,7 +373,7 @@ mod tests {
         let client = daemon(Hello::ours(), answers).unwrap();
         assert_eq!(client.containers().unwrap(), Vec::new());
         assert_eq!(client.ask(&Request::Remove("x".into())).unwrap_err(), failure);
-        assert!(client.node().unwrap_err().message.contains("does not fit"));
+        assert!(client.node().unwrap_err().message.contains("an unexpected answer"));
         let gone = client.node().unwrap_err();
         assert!(gone.message.starts_with("node n1 ended unexpectedly"), "{gone}");
         assert_eq!(gone.exit, 125);

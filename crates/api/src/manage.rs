@@ -51,7 +51,7 @@ impl std::str::FromStr for RestartPolicy {
             (_, Some(most)) => most
                 .parse()
                 .map(|most| RestartPolicy::OnFailure(Some(most)))
-                .map_err(|_| format!("'{most}' is no number of restarts")),
+                .map_err(|_| format!("'{most}' is not a number of restarts")),
             _ => Err("use no, on-failure, on-failure:N, always or unless-stopped".to_owned()),
         }
     }

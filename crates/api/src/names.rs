@@ -14,7 +14,7 @@ pub fn check(what: &str, name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::new(format!(
-        "'{}' is no {what} name: use letters, digits, '_', '.', '-', at most {MAX_NAME}, beginning with a letter or digit",
+        "'{}' is not a valid {what} name: use letters, digits, '_', '.', '-', at most {MAX_NAME} characters, beginning with a letter or digit",
         name.escape_default()
     )))
 }

@@ -60,7 +60,7 @@ pub fn failure(name: &str, answer: &Result<impl Answer, String>) -> Failure {
     match answer.as_ref().map(Answer::error) {
         Ok(Some(sentence)) => Failure::new(sentence),
         Ok(None) => Failure::new(format!(
-            "node {name} gave an answer that does not fit; run the same version of dvs on all nodes"
+            "node {name} gave an unexpected answer; run the same version of dvs on all nodes"
         )),
         Err(error) => Failure::new(format!("node {name}: {error}")),
     }
@@ -96,7 +96,7 @@ fn resolve_daemon(dvk: &Node, dc: &Dc, node: u16, patience: Duration) -> Result<
     let until = Instant::now() + patience;
     loop {
         if !dvk.peers().iter().any(|(peer, _)| peer.0 == node) {
-            return Err("it is gone".into());
+            return Err("the node is no longer connected".into());
         }
         match dc.resolve(ENDPOINT, RESOLVE_STEP.min(patience)) {
             Ok(address) => return Ok(address),

@@ -32,7 +32,7 @@ pub enum WireError {
     #[error("a message carries more than {MAX_DESCRIPTORS} descriptors")]
     TooManyDescriptors,
     /// Bytes that are no message.
-    #[error("a message could not be understood ({0}); are both sides of the same version of dvs?")]
+    #[error("a message could not be understood ({0}); do both sides run the same version of dvs?")]
     Malformed(postcard::Error),
 }
 

@@ -98,7 +98,7 @@ pub(crate) fn manage(
 pub(crate) fn tunnel(host: &Arc<Host>, name: &str) -> Result<UnixStream, Failure> {
     let member = peers::membership(host)?.members().into_iter().find(|(_, known, _)| known == name);
     let (node, ..) = member.ok_or_else(|| {
-        Failure::new(format!("no node of the cluster is called {name}; its nodes: dvs node ls"))
+        Failure::new(format!("no node of the cluster is called {name}; see: dvs node ls"))
     })?;
     host.coordinator()?.tunnel(node)
 }

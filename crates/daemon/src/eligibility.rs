@@ -103,7 +103,7 @@ impl Host {
         let Settings { max_nodes, on, .. } = Settings::of(options)?;
         if max_nodes.is_some() && self.config().session.is_some() {
             return Err(Failure::new(
-                "--nodes MIN:MAX needs permanent nodes; start them first: dvs node start --count MAX",
+                "--nodes MIN:MAX needs persistent nodes; start them first: dvs node start --count MAX",
             ));
         }
         if options.nodes == Some(1) && on.is_empty() {
@@ -123,7 +123,7 @@ impl Host {
             .unwrap_or(available);
         if wanted == 0 || wanted > available {
             return Err(Failure::new(format!(
-                "{wanted} nodes are asked for and {available} are available; {advice}"
+                "{wanted} nodes were requested and {available} are available; {advice}"
             )));
         }
         nodes.truncate(wanted);

@@ -196,11 +196,11 @@ impl Ready {
             let ready: Vec<bool> = waits.iter().map(|wait| wait.ready != 0).collect();
             let is = |index: usize| ready.get(index).copied().unwrap_or(false);
             if is(1) {
-                log::info!("told to end by a signal: {:?}", signals.take());
+                log::info!("stopping on a signal: {:?}", signals.take());
                 break;
             }
             if is(2) || is(3) {
-                log::info!("told to end{}", if is(3) { ": the command is gone" } else { "" });
+                log::info!("stopping on request{}", if is(3) { ": the command has exited" } else { "" });
                 break;
             }
             if is(0) {

@@ -34,7 +34,7 @@ impl Place {
     pub(crate) fn make(config: &DaemonConfig) -> Result<Place, Failure> {
         let folder = OwnedFolder::make(&config.folder)?.ok_or_else(|| {
             Failure::new(format!(
-                "node {} runs already ({}); choose another name, or stop it: dvs node stop {}",
+                "node {} is already running ({}); choose another name, or stop it: dvs node stop {}",
                 config.name,
                 config.folder.display(),
                 config.name
@@ -69,7 +69,7 @@ impl Place {
     /// When there is no descriptor.
     pub(crate) fn leave(self) -> Result<Copy, Failure> {
         let lock = self.folder.leave().map_err(|error| {
-            Failure::new(format!("cannot keep the lock of a node: {}", reason(&error)))
+            Failure::new(format!("cannot hold the lock of a node: {}", reason(&error)))
         })?;
         Ok(Copy { lock, listener: self.listener })
     }

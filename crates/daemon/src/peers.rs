@@ -29,7 +29,7 @@ const RELINK_PATIENCE: Duration = Duration::from_secs(15);
 pub(crate) fn membership(host: &Host) -> Result<&Arc<Membership>, Failure> {
     host.membership().ok_or_else(|| {
         Failure::new(
-            "the nodes of this host belong to no cluster of hosts; make one: dvs node start --listen IP:PORT, or join one: dvs node join",
+            "the nodes of this host belong to no cluster of hosts; create one: dvs node start --listen IP:PORT, or join one: dvs node join",
         )
     })
 }

@@ -115,7 +115,7 @@ impl Ephemeral {
                 descriptor::wait_readable(daemon.pidfd.as_fd(), Some(END_PATIENCE)),
                 Ok(true)
             ) {
-                log::warn!("node {} does not end; it is killed", daemon.name);
+                log::warn!("node {} does not exit; killing it", daemon.name);
                 if let Err(error) = process::pidfd_send_signal(daemon.pidfd.as_fd(), libc::SIGKILL)
                 {
                     log::debug!("killing {}: {error}", daemon.pid);
@@ -232,7 +232,7 @@ pub fn free_names(
 ) -> Result<Vec<(String, u16)>, Failure> {
     if usize::from(count) + running.len() > MAX_NODES {
         return Err(Failure::new(format!(
-            "{} nodes run already and {MAX_NODES} is the limit; stop some: dvs node stop NODE",
+            "{} nodes are already running and {MAX_NODES} is the limit; stop some: dvs node stop NODE",
             running.len()
         )));
     }
@@ -240,7 +240,7 @@ pub fn free_names(
         dvs_api::names::check("node", wanted)?;
         if running.iter().any(|node| node.name == wanted) {
             return Err(Failure::new(format!(
-                "a node called {wanted} runs already; choose another name, or stop it: dvs node stop {wanted}"
+                "a node called {wanted} is already running; choose another name, or stop it: dvs node stop {wanted}"
             )));
         }
     }
@@ -273,7 +273,7 @@ fn padded(number: u64) -> [u8; 16] {
 /// What the keepers of all daemons of one start run.
 fn keeper_program() -> Result<OwnedFd, Failure> {
     dvs_container::binary::own()
-        .map_err(|error| Failure::new(format!("reading the own program: {}", reason(&error))))
+        .map_err(|error| Failure::new(format!("reading the dvs executable: {}", reason(&error))))
 }
 
 fn start_daemon(
@@ -310,7 +310,7 @@ fn start_daemon(
     let pid =
         pid.map_err(|error| Failure::new(format!("node {name} cannot be started: {error}")))?;
     let pidfd = process::pidfd_open(pid)
-        .map_err(|error| Failure::new(format!("node {name} ended at once: {error}")))?;
+        .map_err(|error| Failure::new(format!("node {name} exited during startup: {error}")))?;
     Ok((Daemon { name, pid, pidfd }, UnixStream::from(ours)))
 }
 

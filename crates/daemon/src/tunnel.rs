@@ -87,7 +87,7 @@ fn prepare(folders: &Folders, begin: &Begin) -> Result<(DaemonConfig, Inherited)
     folders.prepare()?;
     let session = folders.new_session();
     let keeper = dvs_container::binary::own()
-        .map_err(|error| Failure::new(format!("reading the own program: {}", reason(&error))))?;
+        .map_err(|error| Failure::new(format!("reading the dvs executable: {}", reason(&error))))?;
     let config = DaemonConfig {
         folder: session.join("nodes").join(&begin.name),
         state: folders.state.clone(),

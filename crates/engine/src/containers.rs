@@ -44,7 +44,7 @@ pub fn of_node(client: &Client, all: bool) -> Result<Vec<ContainerDetails>, Fail
     }
 }
 fn kept_by(node: &str) -> String {
-    format!("kept by node {node}, which does not run; start it: dvs node start --name {node}")
+    format!("stored on node {node}, which is not running; start it: dvs node start --name {node}")
 }
 
 /// The processes of the containers whose home a daemon is, or of one of them.
@@ -115,9 +115,9 @@ impl Engine {
             Failure::new(match self.of_stopped_nodes().into_iter().find(is_it) {
                 Some(Kept { node, .. }) => format!("container {container} is {}", kept_by(&node)),
                 None if !self.other_members().is_empty() => format!(
-                    "no container is called {container} on this host; for another host's write NODE/{container}; there are: dvs dc ls -a --cluster"
+                    "no container is called {container} on this host; for one on another host, write NODE/{container}; see: dvs ls -a --cluster"
                 ),
-                None => format!("no container is called {container}; there are: dvs dc ls -a"),
+                None => format!("no container is called {container}; see: dvs ls -a"),
             })
         })
     })
@@ -133,7 +133,7 @@ impl Engine {
         match matching.max_by_key(|found| found.info.name == name) {
             Some(found) => Ok((client, found)),
             None => Err(Failure::new(format!(
-                "no container is called {name} on node {node}; there are: dvs dc ls -a --cluster"
+                "no container is called {name} on node {node}; see: dvs ls -a --cluster"
             ))),
         }
     }

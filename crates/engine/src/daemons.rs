@@ -139,7 +139,7 @@ impl Engine {
     pub fn daemon_folder(&self) -> Result<PathBuf, Failure> {
         match self.permanent_nodes()?.first() {
             Some((_, info)) => Ok(self.folders.nodes().join(&info.name)),
-            None => Err(Failure::new("no node runs; start one: dvs node start")),
+            None => Err(Failure::new("no node is running; start one: dvs node start")),
         }
     }
 
@@ -167,8 +167,8 @@ impl Engine {
             return Ok(client);
         }
         Err(Failure::new(match Store::below(&self.folders.state).identity()? {
-            Some(identity) => format!("node {} of this host does not run; start it: dvs node start", identity.name),
-            None => "this host belongs to no cluster of hosts; make one: dvs node start --listen IP:PORT, or join one: dvs node join".into(),
+            Some(identity) => format!("node {} of this host is not running; start it: dvs node start", identity.name),
+            None => "this host belongs to no cluster of hosts; create one: dvs node start --listen IP:PORT, or join one: dvs node join".into(),
         }))
     }
 
@@ -181,7 +181,7 @@ impl Engine {
             check_machine()?;
             spawn::start_staying(&self.folders, &spawn::free_names(&[], wanted, None)?, &[], 0)?;
             self.warn(&format!(
-                "{wanted} node{} started to keep the container; to end all: dvs node stop --all --force",
+                "{wanted} persistent node{} started for the container; to stop all nodes: dvs node stop --all --force",
                 if wanted == 1 { " was" } else { "s were" }
             ));
             running = self.permanent_nodes().map_err(unavailable)?;
@@ -207,7 +207,7 @@ pub fn check_node_count(wanted: u16, running: usize) -> Result<(), Error> {
     match usize::from(wanted).saturating_sub(running) {
         0 => Ok(()),
         missing => Err(ErrorKind::Conflict.error(format!(
-            "{wanted} nodes are asked for and {running} run; start more: dvs node start --count {missing}"
+            "{wanted} nodes were requested, with only {running} running; start more: dvs node start --count {missing}"
         ))),
     }
 }
@@ -229,7 +229,7 @@ pub fn home_among(
 /// When there is none.
 pub fn home(nodes: Vec<(Client, NodeInfo)>) -> Result<(Client, NodeInfo), Failure> {
     let first = nodes.into_iter().min_by_key(|(_, info)| info.drained);
-    first.ok_or_else(|| Failure::new("no node runs; start one: dvs node start"))
+    first.ok_or_else(|| Failure::new("no node is running; start one: dvs node start"))
 }
 
 /// Refuses early and clearly where no container can be made.

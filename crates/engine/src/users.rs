@@ -218,7 +218,7 @@ pub(crate) fn services_with_volume(
 }
 
 fn no_leader() -> Failure {
-    Failure::new("the cluster has no leader in reach (dvs cluster status)")
+    Failure::new("the cluster has no reachable leader (dvs cluster status)")
 }
 
 /// The current and the previous version of each service, whatever its number of replicas.

@@ -61,7 +61,7 @@ pub fn signal(word: &str) -> Result<i32, Failure> {
     let real_time = offset("RTMIN+").map(|it| RTMIN + it).or(offset("RTMAX-").map(|it| RTMAX - it));
     named.or(real_time).or_else(number).ok_or_else(|| {
         Failure::new(format!(
-            "{word} is no signal: give a name such as TERM, or a number from 1 to 64"
+            "{word} is not a signal: give a name such as TERM, or a number from 1 to 64"
         ))
     })
 }

@@ -36,7 +36,7 @@ pub(crate) fn behind_home(host: &dyn NodeContext, home: u16) -> Result<Clocks, F
         match answer {
             Some((_, Ok(Answer::Clocks(theirs)))) => trips.push((asked, theirs, answered)),
             Some((_, other)) => return Err(host.failure(home, &other)),
-            None => return Err(Failure::new("the container's home said no time")),
+            None => return Err(Failure::new("the container's home did not report its time")),
         }
     }
     Ok(quickest(&trips).unwrap_or_default())

@@ -25,7 +25,7 @@ pub fn join(host: &dyn NodeContext, description: Description) -> Result<Part, Fa
     let built = build(host, &description, &dc);
     if built.is_err() {
         dc.close();
-        log::warn!("no part of {} on node {node}", description.name);
+        log::warn!("container {} is not running on node {node}", description.name);
     }
     built
 }

@@ -485,7 +485,7 @@ impl Part {
     /// # Errors
     /// A sentence.
     pub(crate) fn meet(&self, neighbours: Arc<dyn Neighbours>) -> Result<(), String> {
-        let network = self.network.as_ref().ok_or("a named network needs one of its own")?;
+        let network = self.network.as_ref().ok_or("a named network needs a container with its own network")?;
         network.member.meet(neighbours);
         Ok(())
     }
@@ -566,7 +566,7 @@ impl Part {
                 "container {} on node {} cannot be {}: {}",
                 self.description.name,
                 self.node,
-                if frozen { "paused" } else { "let go on" },
+                if frozen { "paused" } else { "resumed" },
                 dvs_api::error::reason(&std::io::Error::from_raw_os_error(errno))
             ))
         })

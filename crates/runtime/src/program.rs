@@ -154,7 +154,7 @@ pub(crate) fn not_started(options: &ProgramOptions, failure: LaunchFailure) -> F
             (EXIT_DVS, message)
         }
         (_, libc::ESHUTDOWN) => {
-            (EXIT_DVS, format!("{program} was not started: the container has ended"))
+            (EXIT_DVS, format!("{program} was not started: the container has exited"))
         }
         (step, _) => (EXIT_DVS, format!("{program} could not be started ({step:?}): {reason}")),
     };

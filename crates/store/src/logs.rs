@@ -310,7 +310,7 @@ impl Files {
     /// Marks the gap, if there is one, by a line on standard error.
     fn tell_loss(&mut self, folder: &Path, time: i64) -> io::Result<()> {
         if self.lost > 0 {
-            let line = format!("dvs: {} bytes of output could not be kept on disk\n", self.lost);
+            let line = format!("dvs: {} bytes of output could not be written to disk\n", self.lost);
             self.add(folder, 2, time, line.as_bytes())?;
             self.lost = 0;
         }
@@ -586,7 +586,7 @@ mod tests {
         output.append(1, 5, b"three\n");
         assert_eq!(
             text(&output.all(None, None).0),
-            "dvs: 8 bytes of output could not be kept on disk\nthree\n"
+            "dvs: 8 bytes of output could not be written to disk\nthree\n"
         );
     }
 }

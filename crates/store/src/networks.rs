@@ -72,7 +72,7 @@ pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
     let path = state.join(FOLDER).join(name);
     fs::remove_dir_all(&path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => ErrorKind::NotFound
-            .error(format!("no network is called {name}; there are: dvs network ls")),
+            .error(format!("no network is called {name}; see: dvs network ls")),
         _ => failed(&path, &error).into(),
     })?;
     // Unless there are others.

@@ -116,7 +116,7 @@ impl Record {
     pub fn save(&self, folder: &Path) -> Result<(), Failure> {
         let failed = |error: &std::io::Error| {
             Failure::new(format!(
-                "the record of container {} cannot be kept in {}: {}",
+                "the record of container {} cannot be stored in {}: {}",
                 self.name,
                 folder.display(),
                 reason(error)
@@ -241,7 +241,7 @@ pub fn kept(state: &Path) -> Result<Vec<Kept>, Failure> {
             Err(_) if !folder.join("record").exists() => {}
             Err(why) => {
                 return Err(Failure::new(format!(
-                    "the record of the container in {} cannot be read: {why}; remove that folder if it is of no use",
+                    "the record of the container in {} cannot be read: {why}; remove that folder if you do not need it",
                     folder.display()
                 )));
             }

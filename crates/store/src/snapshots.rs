@@ -62,7 +62,7 @@ pub fn describe(state: &Path, name: &str) -> Result<Snapshot, Error> {
     folder.metadata().map_err(|error| failed(name, &error))?;
     let text = fs::read(folder.join(DESCRIPTION)).unwrap_or_default();
     serde_json::from_slice(&text).map_err(|_| {
-        ErrorKind::Conflict.error(format!("snapshot {name} is not complete; unless it is being made, remove it: dvs snapshot rm {name}"))
+        ErrorKind::Conflict.error(format!("snapshot {name} is not complete; unless it is being created, remove it: dvs snapshot rm {name}"))
     })
 }
 
@@ -187,10 +187,10 @@ fn failed(name: &str, error: &io::Error) -> Error {
     };
     kind.error(match error.kind() {
         io::ErrorKind::NotFound => {
-            format!("no snapshot is called {name}; there are: dvs snapshot ls")
+            format!("no snapshot is called {name}; see: dvs snapshot ls")
         }
         io::ErrorKind::AlreadyExists => {
-            format!("snapshot {name} exists; take another name, or: dvs snapshot rm {name}")
+            format!("snapshot {name} exists; choose another name, or remove it: dvs snapshot rm {name}")
         }
         io::ErrorKind::WouldBlock => {
             format!("snapshot {name} is being copied; try again afterwards")

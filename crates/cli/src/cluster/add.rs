@@ -97,11 +97,11 @@ fn ensure_cluster(seen_as: Option<IpAddr>) -> Result<(), Failure> {
         None => {
             let listen = seen_as.map(|ip| SocketAddr::new(ip, DEFAULT_PORT));
             let listen = listen.filter(|at| TcpListener::bind(at).is_ok()).ok_or_else(|| {
-                Failure::new("it is not known where it could reach this host; make the cluster first: dvs node start --listen IP:PORT")
+                Failure::new("cannot determine an address at which it can reach this host; create the cluster first: dvs node start --listen IP:PORT")
             })?;
             let identity = membership::create(&store, None, listen, None)?;
             print_warning(&format!(
-                "a cluster was made; its first node runs here and listens at {listen}"
+                "created a cluster; its first node runs on this host and listens at {listen}"
             ));
             identity
         }
@@ -127,7 +127,7 @@ fn accept(invitation: &Invitation) -> Result<NodeInfo, Failure> {
         Some(identity) if identity.cluster == token.cluster => identity,
         Some(_) => {
             return Err(Failure::new(
-                "it belongs to another cluster; leave that first, there: dvs node stop --all; dvs node leave",
+                "it belongs to another cluster; first run on that host: dvs node stop --all; dvs node leave",
             ));
         }
         None => {

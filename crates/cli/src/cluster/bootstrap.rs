@@ -52,7 +52,7 @@ impl Target {
         };
         if odd(word) || odd(host) {
             return Err(Failure::new(format!(
-                "{word:?} is no host; name it as ssh knows it: dvs node add me@c, dvs run --hosts b,me@c"
+                "{word:?} is not a valid host; give an ssh destination: dvs node add me@c, dvs run --hosts b,me@c"
             )));
         }
         let fit = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
@@ -74,7 +74,7 @@ impl Binary {
     /// When it cannot be read.
     pub(crate) fn own() -> Result<Binary, Failure> {
         Binary::of("/proc/self/exe")
-            .map_err(|error| Failure::new(format!("reading the own program: {}", reason(&error))))
+            .map_err(|error| Failure::new(format!("reading the dvs executable: {}", reason(&error))))
     }
 
     fn of(path: &str) -> io::Result<Binary> {
@@ -135,7 +135,7 @@ pub(crate) fn start<T>(
         io::ErrorKind::WouldBlock => {
             format!("it was silent for {SETUP_TIMEOUT:?}; check the connection")
         }
-        _ if own => format!("ssh did not get there; try: ssh {} true", target.destination),
+        _ if own => format!("ssh could not connect; try: ssh {} true", target.destination),
         _ => format!("the connection ended: {}", reason(&error)),
     }))
 }
@@ -177,7 +177,7 @@ fn marked_line(reader: &mut impl Read) -> io::Result<String> {
         noise += 1;
         if noise > MAX_NOISE {
             let what =
-                "it says too much before dvs is reached; is there a program in its start files?";
+                "the login prints too much before dvs starts; check the shell's start files";
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         if byte != [b'\n'] {

@@ -103,7 +103,7 @@ fn drain_nodes(
         let found = find(&client, names)?;
         let connections = found.iter().map(relayed_connections).sum::<Result<u64, _>>()?;
         if connections > 0 && std::mem::replace(&mut reported, connections) != connections {
-            let waits = if wait { "; waiting for their end" } else { "" };
+            let waits = if wait { "; waiting for them to close" } else { "" };
             print_warning(&format!(
                 "connections of moved containers that still enter at {}: {connections}{waits}",
                 names.join(", ")
@@ -162,9 +162,9 @@ fn find(client: &Client, names: &[String]) -> Result<Vec<NodeInfo>, Failure> {
     let one = |name: &String| match all.iter().find(|node| node.name == *name) {
         Some(node) if !node.down => Ok(node.clone()),
         Some(_) => Err(Failure::new(format!(
-            "node {name} is not reached; start it on its host (dvs node start), or remove it for good (dvs node rm {name})"
+            "node {name} is not reached; start it on its host (dvs node start), or remove it permanently (dvs node rm {name})"
         ))),
-        None => Err(Failure::new(format!("no node is called {name}; there are: dvs node ls"))),
+        None => Err(Failure::new(format!("no node is called {name}; see: dvs node ls"))),
     };
     names.iter().map(one).collect()
 }

@@ -46,13 +46,13 @@ pub(crate) fn start(
     let known = store.identity()?;
     if known.is_none() && listen.is_none() {
         if advertise.is_some() {
-            return Err(Failure::new("--advertise is of use only with --listen"));
+            return Err(Failure::new("--advertise needs --listen"));
         }
         return Ok(None);
     }
     if arguments.count > 1 {
         return Err(Failure::new(
-            "a host has one node in a cluster of hosts; leave --count away, or leave the cluster: dvs node leave",
+            "a host has one node in a cluster of hosts; omit --count, or leave the cluster: dvs node leave",
         ));
     }
     if let Some(other) = running.first() {
@@ -83,7 +83,7 @@ fn moved(
 ) -> Result<Identity, Failure> {
     if arguments.name.as_ref().is_some_and(|name| *name != identity.name) {
         return Err(Failure::new(format!(
-            "this host is node {} of its cluster; leave --name away",
+            "this host is node {} of its cluster; omit --name",
             identity.name
         )));
     }
@@ -244,11 +244,11 @@ pub(crate) fn leave(force: bool, list: &ListArguments) -> Result<u8, Failure> {
     };
     let running = engine().permanent_nodes()?;
     if running.iter().any(|(_, info)| info.address.is_some()) {
-        return Err(Failure::new(format!("node {name} runs; stop it first: dvs node stop {name}")));
+        return Err(Failure::new(format!("node {name} is running; stop it first: dvs node stop {name}")));
     }
     if !force && dvs_cluster::coordinator::is_only_voter(&store) {
         return Err(Failure::new(format!(
-            "{name} is the only voter and holds the cluster's authority; start it and remove it on another member (dvs node rm {name}), or add --force if the cluster is to end"
+            "{name} is the only voter and holds the cluster's authority; start it and remove it on another member (dvs node rm {name}), or add --force to dissolve the cluster"
         )));
     }
     store.forget()?;

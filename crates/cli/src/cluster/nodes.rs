@@ -213,7 +213,7 @@ fn stop(arguments: &NodeStopArguments, drain: Option<&str>) -> Result<u8, Failur
     });
     if let Some(missing) = missing {
         return Err(Failure::new(format!(
-            "no node is called {missing}; the running ones: dvs node ls"
+            "no node is called {missing}; see: dvs node ls"
         )));
     }
     let wanted = |info: &NodeInfo| arguments.all || arguments.nodes.contains(&info.name);
@@ -274,7 +274,7 @@ pub(super) fn replace(names: Option<&[String]>, force: bool) -> Result<Vec<NodeI
         .find(|wanted| !alive.iter().any(|folder| name(folder) == **wanted))
     {
         return Err(Failure::new(format!(
-            "no node is called {missing}; the running ones: dvs node ls"
+            "no node is called {missing}; see: dvs node ls"
         )));
     }
     // All are asked before the first one ends.
@@ -314,7 +314,7 @@ pub(super) fn replace(names: Option<&[String]>, force: bool) -> Result<Vec<NodeI
 /// Kills a daemon, and first the one who would start it again.
 fn end_daemon(name: &str, pid: u32) -> Result<(), Failure> {
     let failed = |error: dvs_sys::error::SysError| {
-        Failure::new(format!("ending node {name} (process {pid}): {error}"))
+        Failure::new(format!("stopping node {name} (process {pid}): {error}"))
     };
     let mut ending = vec![process::pidfd_open(pid).map_err(failed)?];
     let stat = dvs_sys::task::TaskStat::read(pid).map_err(failed)?;
@@ -329,7 +329,7 @@ fn end_daemon(name: &str, pid: u32) -> Result<(), Failure> {
     for process in &ending {
         if !matches!(descriptor::wait_readable(process.as_fd(), Some(STOP_PATIENCE)), Ok(true)) {
             return Err(Failure::new(format!(
-                "node {name} (process {pid}) does not end: a file system or device holds it"
+                "node {name} (process {pid}) does not exit: a file system or device holds it"
             )));
         }
     }
@@ -343,7 +343,7 @@ fn stop_one(client: &Client, info: &NodeInfo, force: bool) -> Result<(), Failure
     match descriptor::wait_readable(pidfd.as_fd(), Some(STOP_PATIENCE)) {
         Ok(true) => Ok(()),
         _ => Err(Failure::new(format!(
-            "node {} (process {}) has not ended within {} s; kill it: kill -9 {}",
+            "node {} (process {}) has not exited within {} s; kill it: kill -9 {}",
             info.name,
             info.pid,
             STOP_PATIENCE / 1000,

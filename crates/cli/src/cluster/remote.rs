@@ -72,7 +72,7 @@ impl Target {
             (None, None) => (host, None),
         };
         let port = port
-            .map(|port| port.parse().map_err(|_| wrong(&format!("'{port}' is no port"))))
+            .map(|port| port.parse().map_err(|_| wrong(&format!("'{port}' is not a valid port"))))
             .transpose()?;
         // A word that begins with - would be an option of ssh.
         let plain = |word: &str| {
@@ -81,10 +81,10 @@ impl Target {
                 && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-:%".contains(c))
         };
         if !plain(host) {
-            return Err(wrong("that is no host name"));
+            return Err(wrong("the host name is invalid"));
         }
         if !user.is_none_or(plain) {
-            return Err(wrong("that is no user name"));
+            return Err(wrong("the user name is invalid"));
         }
         let destination = user.map_or_else(|| host.to_owned(), |user| format!("{user}@{host}"));
         Ok(Target { destination, port, program })
@@ -122,7 +122,7 @@ impl Target {
             return Ok(code);
         }
         let to = &self.destination;
-        Err(Failure::new(format!("ssh to {to} failed; does this work: ssh {to} true")))
+        Err(Failure::new(format!("ssh to {to} failed; try: ssh {to} true")))
     }
 
     /// Runs the dvs there between two streams; its exit code. It says itself why it fails.
@@ -149,7 +149,7 @@ impl Target {
             |mut writer| writer.write_all(&text),
         )?;
         if self.reached(code?)? != 0 || written.is_err() {
-            return Err(Failure::new(format!("--env-file did not get to {}", self.destination)));
+            return Err(Failure::new(format!("--env-file could not be sent to {}", self.destination)));
         }
         Ok(format!("exec 3<{path}; rm -f {path}; "))
     }

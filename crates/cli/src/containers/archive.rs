@@ -42,7 +42,7 @@ pub(super) fn unpack(
         // As old archives mark a folder; the library would make that by its path.
         let has_slash = entry.path_bytes().ends_with(b"/");
         let kind = if has_slash { tar::EntryType::Directory } else { entry.header().entry_type() };
-        let unasked = || Failure::new(format!("the container sent {}, unasked", name.display()));
+        let unasked = || Failure::new(format!("the container sent {}, which was not requested", name.display()));
         let rest = below(&name, first).ok_or_else(unasked)?;
         // The source itself comes first, and only a folder has more.
         let (path, root) = match (&top, rest.as_os_str().is_empty()) {
@@ -85,7 +85,7 @@ pub(super) fn unpack(
 }
 
 pub(super) fn warn_left_out(name: &Path) {
-    print_warning(&format!("{} is left out: it is no file, folder or link", name.display()));
+    print_warning(&format!("{} is skipped: it is not a file, folder or link", name.display()));
 }
 
 /// What follows `first` in a name, if that is plain names only.
@@ -274,17 +274,17 @@ mod tests {
         let secret = format!("{out}/secret");
         let (folder, link) = (("src/", Directory, ""), ("src/link", Symlink, out));
         for (entries, told) in [
-            (&[("src", Symlink, out), ("src/x", Regular, "")][..], "unasked"),
+            (&[("src", Symlink, out), ("src/x", Regular, "")][..], "not requested"),
             // The link that the stream before has left is replaced.
-            (&[folder, ("src/x", Regular, ""), ("src/../outside/x", Regular, "")], "unasked"),
-            (&[("src", Link, &secret)], "unasked"),
-            (&[folder, ("src", Symlink, out)], "unasked"),
-            (&[folder, ("/etc/x", Regular, "")], "unasked"),
-            (&[folder, ("other", Regular, "")], "unasked"),
-            (&[folder, link, ("src/link/x", Regular, "")], "no folder"),
-            (&[folder, ("src/hard", Link, &secret)], "unasked"),
-            (&[folder, ("src/hard", Link, "src/../outside/secret")], "unasked"),
-            (&[folder, link, ("src/hard", Link, "src/link/secret")], "no folder"),
+            (&[folder, ("src/x", Regular, ""), ("src/../outside/x", Regular, "")], "not requested"),
+            (&[("src", Link, &secret)], "not requested"),
+            (&[folder, ("src", Symlink, out)], "not requested"),
+            (&[folder, ("/etc/x", Regular, "")], "not requested"),
+            (&[folder, ("other", Regular, "")], "not requested"),
+            (&[folder, link, ("src/link/x", Regular, "")], "not a folder"),
+            (&[folder, ("src/hard", Link, &secret)], "not requested"),
+            (&[folder, ("src/hard", Link, "src/../outside/secret")], "not requested"),
+            (&[folder, link, ("src/hard", Link, "src/link/secret")], "not a folder"),
         ] {
             let failure = take(entries, &to).unwrap_err();
             assert!(failure.message.contains(told), "{entries:?}: {failure}");
@@ -366,7 +366,7 @@ mod tests {
         let bytes = stream(&[("src/", Directory, ""), ("src/x", Regular, "")]);
         let failure =
             take_from(bytes[..512].chain(Swap(&to)).chain(&bytes[512..]), &to).unwrap_err();
-        assert!(failure.message.contains("no folder"), "{failure}");
+        assert!(failure.message.contains("not a folder"), "{failure}");
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
         assert_eq!(outside.metadata().unwrap().mode() & 0o777, 0o700);
     }

@@ -43,7 +43,7 @@ impl Base {
             hostfile::open_beneath(self.folder.as_fd(), &rest, libc::O_PATH | libc::O_DIRECTORY);
         let folder = opened.map_err(|error| match error.errno {
             libc::ELOOP | libc::ENOTDIR => {
-                io::Error::other(format!("{} is no folder", path.display()))
+                io::Error::other(format!("{} is not a folder", path.display()))
             }
             _ => error.into(),
         })?;

@@ -108,7 +108,7 @@ pub(crate) fn cp(arguments: &CopyArguments, ssh: Option<&Target>) -> Result<u8, 
     let CopyArguments { from, to, follow_link, list } = arguments;
     if list.json && to == "-" {
         return Err(Failure::new(
-            "--json and the tar stream cannot share standard output; leave --json away",
+            "--json and the tar stream cannot share standard output; omit --json",
         ));
     }
     let copied = serde_json::json!({ "from": from.to_string_lossy(), "to": to.to_string_lossy() });
@@ -187,7 +187,7 @@ fn handed_over(fd: BorrowedFd<'_>) -> Result<Option<OwnedFd>, Failure> {
         Kind::Harmless => fd.try_clone_to_owned().map(Some).map_err(|error| streams(&error)),
         Kind::Socket => Ok(None),
         Kind::Terminal => {
-            Err(Failure::new("a tar stream is no text for a terminal; connect a pipe or file"))
+            Err(Failure::new("cannot use a terminal for a tar stream; connect a pipe or file"))
         }
         Kind::Refused(what) => {
             Err(Failure::new(format!("the stream is {what}; put a pipe between (cat)")))
@@ -283,7 +283,7 @@ fn copy_in(
     let word = word.map_or(Path::new("."), Path::new);
     let found = real.symlink_metadata().map_err(failed)?;
     if !found.is_dir() && !found.is_file() && !found.is_symlink() {
-        return Err(Failure::new(format!("{} is no file, folder or link", source.display())));
+        return Err(Failure::new(format!("{} is not a file, folder or link", source.display())));
     }
     let base = Base::of(&real, found.is_dir()).map_err(failed)?;
     let code = match far {
@@ -381,9 +381,9 @@ fn place(is_folder: bool, name: &Path, target: &Path, look: Look) -> Result<Plac
         Look::Folder => return Ok(Place { path: target.to_owned(), merged: true }),
         Look::File if is_folder => format!("{shown} is a file, and a folder cannot become one"),
         _ if !is_folder && ends_with_slash(target) => {
-            format!("the folder {shown} does not exist; make it first")
+            format!("the folder {shown} does not exist; create it first")
         }
-        Look::NoWay => format!("the folder of {shown} does not exist; make it first"),
+        Look::NoWay => format!("the folder of {shown} does not exist; create it first"),
         Look::File | Look::Nothing => {
             return Ok(Place { path: target.components().collect(), merged: false });
         }

@@ -77,7 +77,7 @@ fn patiently(name: &str, request: ManageRequest) -> Result<Option<ManageResponse
             return failure;
         }
         Failure::new(format!(
-            "the node of {name} ended before it answered, so this may be done or not; see: dvs dc ls -a"
+            "the node of {name} exited before it answered, so the outcome is unknown; see: dvs ls -a"
         ))
     })
 }
@@ -231,7 +231,7 @@ pub(crate) fn rename(from: &str, to: &str, list: &ListArguments) -> Result<u8, F
     for (client, list) in engine().containers_by_node(true).0 {
         if list.iter().any(|found| found.info.name == to) {
             return Err(Failure::new(format!(
-                "a container called {to} is there already; choose another name"
+                "a container called {to} already exists; choose another name"
             )));
         }
         if list.iter().any(|found| found.info.name == from) {

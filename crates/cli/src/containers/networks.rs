@@ -36,7 +36,7 @@ pub(crate) fn network(command: NetworkCommand) -> Result<u8, Failure> {
         NetworkCommand::Connect { alias, network, container, list } => {
             if !all(&state, engine().local_containers(true)).contains_key(&network) {
                 return Err(Failure::new(format!(
-                    "no network is called {network} on this host; make it: dvs network create {network}"
+                    "no network is called {network} on this host; create it: dvs network create {network}"
                 )));
             }
             let connect = NetworkChange::Connect(network, alias);
@@ -85,7 +85,7 @@ fn remove(state: &Path, name: &str) -> Result<(), Failure> {
     let all = all(state, engine().all_local_containers()?);
     if let Some(first) = all.get(name).and_then(|containers| containers.first()) {
         return Err(Failure::new(format!(
-            "container {first} is in network {name}; take it out first: dvs network disconnect {name} {first}"
+            "container {first} is in network {name}; disconnect it first: dvs network disconnect {name} {first}"
         )));
     }
     Ok(networks::remove(state, name)?)

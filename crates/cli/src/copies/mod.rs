@@ -62,7 +62,7 @@ fn named<'a>(catalog: &'a Catalog, argument: &str) -> Result<&'a Placement, Fail
     catalog.named(kind, name).ok_or_else(|| {
         let hint = match catalog.named(Kind::Volume, name) {
             Some(volume) => format!("for the volume, write {}", volume.argument()),
-            None => "there are: dvs copies ls".into(),
+            None => "see: dvs copies ls".into(),
         };
         Failure::new(format!("no replicated {} is called {name}; {hint}", kind.word()))
     })

@@ -122,7 +122,7 @@ fn consensus(status: &Status) -> Vec<Line> {
     let warnings = status.warnings.iter().map(|it| line("consensus", verdict, format!("{it}.")));
     let lost = status.hosts.iter().filter(|it| state(it) == "lost").map(|host| {
         let name = &host.name;
-        let fix = format!("Bring it back, or if it is gone for good: dvs node rm {name}");
+        let fix = format!("Bring it back, or if it is permanently lost: dvs node rm {name}");
         line("consensus", Verdict::Broken, format!("Node {name} is declared lost. {fix}."))
     });
     let voters = status.hosts.iter().filter(|it| it.role.votes()).count();

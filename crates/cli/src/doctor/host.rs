@@ -83,7 +83,7 @@ fn inotify(instances: u64, watches: u64) -> Line {
     line(
         "inotify",
         instances >= 128 && watches >= 65_536,
-        format!("Programs may watch files: {instances} instances, {watches} watches a user."),
+        format!("Programs may watch files: {instances} instances, {watches} watches per user."),
         format!(
             "Programs that watch many files (editors, build watchers) will fail: {instances} instances, {watches} watches; sysctl fs.inotify.max_user_instances=512 fs.inotify.max_user_watches=524288."
         ),
@@ -131,18 +131,18 @@ fn has_tun() -> bool {
 
 /// What a container's network is made of. `missing`: why there can be none.
 fn network(missing: Option<String>, tun: bool) -> Line {
-    let by = if tun { "" } else { " (by a pair of devices: this user may not open /dev/net/tun)" };
+    let by = if tun { "" } else { " (through a veth pair: this user may not open /dev/net/tun)" };
     let fix = if missing.as_ref().is_some_and(|why| why.contains("timed out")) {
         "Try again when the host is less busy"
     } else {
-        "Load what is missing: modprobe -a tun veth nf_tables nft_tproxy nft_fwd_netdev"
+        "Load the missing kernel modules: modprobe -a tun veth nf_tables nft_tproxy nft_fwd_netdev"
     };
     line(
         "network",
         missing.is_none(),
-        format!("Containers have one localhost over their nodes, and a way outside{by}."),
+        format!("Containers have one localhost across their nodes, and outbound network access{by}."),
         format!(
-            "Containers reach nothing outside, and have a localhost on each node: {}. {fix}.",
+            "Containers have no outbound network access, and a separate localhost on each node: {}. {fix}.",
             missing.unwrap_or_default()
         ),
     )

@@ -232,13 +232,13 @@ fn certificate(seconds_left: u64) -> Line {
     let (verdict, sentence) = match seconds_left.div_ceil(86_400) {
         0 => (
             Verdict::Broken,
-            "It has expired. Correct this host's clock, or join the cluster again.".into(),
+            "The certificate has expired. Correct this host's clock, or join the cluster again.".into(),
         ),
         days @ ..29 => (
             Verdict::Limited,
-            format!("It expires in {days} days, and was not renewed: dvs node rotate."),
+            format!("The certificate expires in {days} days, and was not renewed: dvs node rotate."),
         ),
-        days => (Verdict::Good, format!("It is valid for {days} days.")),
+        days => (Verdict::Good, format!("The certificate is valid for {days} days.")),
     };
     Line { name: "certificate".to_owned(), verdict, sentence }
 }
@@ -249,10 +249,10 @@ fn members(nodes: &[NodeInfo]) -> Vec<Line> {
         let (verdict, sentence) = match &node.warning {
             _ if node.down => (
                 Verdict::Limited,
-                "It is not reached: dvs node start on its host, or dvs node add HOST.".to_owned(),
+                "The node is not reached: run dvs node start on its host, or dvs node add HOST.".to_owned(),
             ),
-            Some(warning) => (Verdict::Limited, format!("It says: {warning}.")),
-            None => (Verdict::Good, "It answers and reports no problem.".to_owned()),
+            Some(warning) => (Verdict::Limited, format!("The node reports: {warning}.")),
+            None => (Verdict::Good, "The node answers and reports no problem.".to_owned()),
         };
         Line { name: format!("node {}", node.id), verdict, sentence }
     };
@@ -264,9 +264,9 @@ fn daemons(reached: &dvs_engine::daemons::Reached) -> Line {
     let (verdict, sentence) = match (count, reached.failures.first()) {
         (_, Some(failure)) => (Verdict::Broken, format!("{failure}.")),
         (0, None) => {
-            (Verdict::Good, "None runs; `dvs run` starts its own for each command.".to_owned())
+            (Verdict::Good, "No persistent node is running; `dvs run` starts temporary nodes for each command.".to_owned())
         }
-        (count, None) => (Verdict::Good, format!("{count} run and answer.")),
+        (count, None) => (Verdict::Good, format!("Nodes that are running and answer: {count}.")),
     };
     Line { name: "daemons".to_owned(), verdict, sentence }
 }

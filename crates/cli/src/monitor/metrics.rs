@@ -71,7 +71,7 @@ fn route(request: &[u8]) -> (&'static str, Option<String>) {
     let mut words = line.split(' ');
     match (words.next(), words.next().map(|path| path.split('?').next().unwrap_or_default())) {
         (Some("GET"), Some("/metrics" | "/")) => ("200 OK", None),
-        (Some("GET"), _) => ("404 Not Found", Some("the figures are at /metrics\n".into())),
+        (Some("GET"), _) => ("404 Not Found", Some("the metrics are at /metrics\n".into())),
         _ => ("405 Method Not Allowed", Some("send GET /metrics\n".into())),
     }
 }

@@ -117,7 +117,7 @@ fn look(meter: &mut Meter) -> Result<View, Failure> {
     if reached.nodes.is_empty() {
         let failure = reached.failures.into_iter().next();
         return Err(
-            failure.unwrap_or_else(|| Failure::new("no node runs; start one: dvs node start"))
+            failure.unwrap_or_else(|| Failure::new("no node is running; start one: dvs node start"))
         );
     }
     let nodes = nodes::with_other_hosts(&reached.nodes);

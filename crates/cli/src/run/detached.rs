@@ -33,7 +33,7 @@ fn launch(
 ) -> Result<u8, Failure> {
     if arguments.stats.is_some() {
         return Err(Failure::new(
-            "--stats tells at the end, which -d does not wait for; see: dvs stats",
+            "--stats reports when the container exits, which -d does not wait for; see: dvs stats",
         ));
     }
     let plan = super::resolve(arguments)?;

@@ -42,7 +42,7 @@ fn select(names: &[String]) -> Result<Overview, Failure> {
     let mut overview = engine().services()?;
     if overview.revision == 0 {
         print_warning(
-            "the cluster has no leader in reach, so this may be out of date; see: dvs cluster status",
+            "the cluster has no reachable leader, so this may be out of date; see: dvs cluster status",
         );
     }
     names.iter().try_for_each(|name| overview.get(name).map(drop))?;

@@ -333,7 +333,7 @@ impl Following<'_> {
             }
             Some(Streams::Terminal { interactive, keys }) => {
                 let master = descriptors.into_iter().next().ok_or_else(|| {
-                    Failure::new("the node gave no terminal; are both of the same version of dvs?")
+                    Failure::new("the node sent no terminal; check that it runs the same version of dvs as this command")
                 })?;
                 terminal::follow_size(&master);
                 let event = EventFd::new()
@@ -423,7 +423,7 @@ impl Following<'_> {
             let is_given_up = || Instant::now() > end && copier.waits_for_more();
             while !copier.ends_within(DRAIN_STEP) && !is_given_up() {
                 if is_told_to_end() {
-                    log::warn!("output is still held up; it is left");
+                    log::warn!("the program's output is still blocked; the rest is discarded");
                     break 'all;
                 }
             }

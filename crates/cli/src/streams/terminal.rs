@@ -23,7 +23,7 @@ impl Raw {
         let input = std::io::stdin();
         if !input.is_terminal() {
             return Err(Failure::new(
-                "-i with -t needs a terminal as standard input; leave -t away for a pipe or file",
+                "-i with -t needs a terminal as standard input; omit -t for a pipe or file",
             ));
         }
         let failed =

@@ -140,7 +140,7 @@ pub(crate) fn command(state: &Path, arguments: &BackupArguments) -> Result<u8, F
 }
 
 fn unknown(name: &str) -> Failure {
-    Failure::new(format!("no volume is called {name}; there are: dvs volume ls"))
+    Failure::new(format!("no volume is called {name}; see: dvs volume ls"))
 }
 
 /// The node that has the volume which a bare name means, unless this host has an unreplicated one.
@@ -288,7 +288,7 @@ impl Backup<'_> {
             let who = unreported
                 .map_or("a foreground container".into(), |name| format!("container {name}"));
             Error::other(format!(
-                "the writes of {who} cannot be followed, and a pause of {} was too short to compare the volume; raise --max-pause, or run it with -d, --file-server and the volume mounted by name",
+                "the writes of {who} cannot be tracked, and a pause of {} was too short to compare the volume; raise --max-pause, or run it with -d, --file-server and the volume mounted by name",
                 self.arguments.max_pause
             ))
         };

@@ -36,8 +36,8 @@ fn bad_words_are_one_line_and_125() {
     world.run(&["-e", "=x", "--", "true"]).complains(125, &["-e:"]);
     world.run(&["--env-file", "/no/file", "--", "true"]).complains(125, &["/no/file"]);
     world.run(&["--image", "/no/image", "--", "true"]).complains(125, &["--image /no/image"]);
-    world.output(&["exec", "nobody", "--", "true"]).complains(125, &["nobody", "dvs dc ls"]);
-    world.output(&["dc", "rm", "nobody"]).complains(125, &["nobody", "dvs dc ls"]);
+    world.output(&["exec", "nobody", "--", "true"]).complains(125, &["nobody", "dvs ls"]);
+    world.output(&["dc", "rm", "nobody"]).complains(125, &["nobody", "dvs ls"]);
     world.output(&["ps", "nobody"]).complains(125, &["nobody"]);
     world.output(&["node", "stop", "nobody"]).complains(125, &["nobody", "dvs node ls"]);
     world.nothing_left();

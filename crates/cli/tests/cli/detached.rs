@@ -50,11 +50,11 @@ fn a_detached_container_is_kept_until_it_is_removed() {
     // The name stays taken.
     cluster.complains(&["run", "--name", "web", "--", "true"], &["web", "dvs rm web"]);
     cluster.complains(&["run", "-d", "--name", "web", "--", "true"], &["web", "dvs rm web"]);
-    cluster.complains(&["exec", "web", "--", "true"], &["does not run", "dvs start web"]);
-    cluster.complains(&["attach", "web"], &["does not run", "dvs start web"]);
-    cluster.complains(&["kill", "web"], &["does not run"]);
+    cluster.complains(&["exec", "web", "--", "true"], &["is not running", "dvs start web"]);
+    cluster.complains(&["attach", "web"], &["is not running", "dvs start web"]);
+    cluster.complains(&["kill", "web"], &["is not running"]);
     assert_eq!(cluster.good(&["rm", "web"]), "web\n");
-    cluster.complains(&["logs", "web"], &["web", "dvs dc ls -a"]);
+    cluster.complains(&["logs", "web"], &["web", "dvs ls -a"]);
     cluster.complains(&["rm", "web"], &["web"]);
     cluster.end();
 }
@@ -108,7 +108,7 @@ fn with_nothing_running_a_node_is_started_for_it() {
     let ran = world.run(&["-d", "--name", "solo", "--", "sleep", "1000"]);
     assert_eq!((ran.code, ran.out.as_str()), (0, "solo\n"), "{ran:?}");
     assert!(ran.err.contains("dvs node stop --all"), "{ran:?}");
-    world.output(&["rm", "solo"]).complains(125, &["runs", "dvs rm -f solo"]);
+    world.output(&["rm", "solo"]).complains(125, &["is running", "dvs rm -f solo"]);
     assert_eq!(world.output(&["rm", "-f", "solo"]).good(), "solo\n");
     assert_eq!(world.output(&["node", "stop", "--all"]).good(), "n1\n");
     world.nothing_left();
@@ -211,7 +211,7 @@ fn a_followed_container_can_be_stopped_and_waited_for() {
     cluster.complains(&["logs", "fore"], &["fore", "run -d"]);
     cluster.complains(&["attach", "fore"], &["fore", "run -d"]);
     cluster.complains(&["restart", "fore"], &["fore", "run -d"]);
-    cluster.complains(&["rm", "fore"], &["runs"]);
+    cluster.complains(&["rm", "fore"], &["is running"]);
     let waiting = cluster.0.dvs(&["wait", "fore"]).stdout(Stdio::piped()).spawn().unwrap();
     cluster.good(&["stop", "fore"]);
     assert_eq!(wait(child).code, 143);
@@ -376,7 +376,7 @@ fn usage_limits_and_events_are_told() {
     child.wait().unwrap();
     cluster.complains(&["events", "--filter", "x=1"], &["--filter x=1"]);
     cluster.end();
-    World::new().output(&["events"]).complains(125, &["no node runs"]);
+    World::new().output(&["events"]).complains(125, &["no node is running"]);
 }
 
 fn metrics_are_served(cluster: &Cluster) {

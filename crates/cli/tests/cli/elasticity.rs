@@ -182,7 +182,7 @@ fn on_picks_the_nodes() {
 fn what_cannot_grow_is_refused() {
     needs_containers!();
     let cluster = Cluster(World::new());
-    cluster.complains(&["run", "--nodes", "1:2", "true"], &["permanent nodes", "dvs node start"]);
+    cluster.complains(&["run", "--nodes", "1:2", "true"], &["persistent nodes", "dvs node start"]);
     let script = ": > ready; cat";
     let mut command = cluster.begin(&["run", "-i", "--name", "it", "-n", "2", "sh", "-c", script]);
     await_file(&cluster, "ready");

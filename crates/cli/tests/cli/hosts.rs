@@ -350,7 +350,7 @@ fn who_may_not_join_is_told_why() {
         .complains(125, &["one node", "--count"]);
     net.output(1, &["node", "start", "--listen", "10.77.0.1", "--name", "first"]).good();
     net.output(1, &["node", "start"]).complains(125, &["first", "already"]);
-    join(&[], "nonsense").complains(125, &["no token", "dvs node token"]);
+    join(&[], "nonsense").complains(125, &["not a join token", "dvs node token"]);
     net.output(2, &["node", "join"]).complains(125, &["--token-file"]);
     net.output(2, &["node", "join", "--token-file", "/no/such"]).complains(125, &["/no/such"]);
     net.output(1, &["node", "token", "--for", "never"]).complains(125, &["never", "15m"]);

@@ -307,8 +307,8 @@ fn a_container_is_found_by_its_id_and_told_of_without_its_node() {
         cluster.good(&[verb, id]);
     }
     cluster.good(&["node", "stop", "--all"]);
-    cluster.0.output(&["ps", "-a"]).complains(0, &["it, kept", "dvs node start --name n1"]);
-    cluster.complains(&["rm", "it"], &["it is kept", "dvs node start --name n1"]);
+    cluster.0.output(&["ps", "-a"]).complains(0, &["it, stored", "dvs node start --name n1"]);
+    cluster.complains(&["rm", "it"], &["it is stored", "dvs node start --name n1"]);
     cluster.good(&["node", "start", "--name", "n1"]);
     cluster.good(&["rm", id]);
     cluster.end();

@@ -539,7 +539,7 @@ fn programs_run_where_there_can_be_no_network() {
     let ran = run(&["run", "--", "grep", "-c", ":", "/proc/net/dev"]);
     assert_eq!((ran.code, ran.out.as_str()), (0, "1\n"), "the loopback alone: {ran:?}");
     assert!(
-        ran.err.contains("reaches nothing outside") && ran.err.contains("netfilter"),
+        ran.err.contains("has no outbound network access") && ran.err.contains("netfilter"),
         "{ran:?}"
     );
     assert_eq!(run(&["run", "--network", "none", "--", "echo", "x"]).good(), "x\n");
@@ -552,7 +552,7 @@ fn programs_run_where_there_can_be_no_network() {
     run(&["node", "start"]).good();
     for _ in 0..2 {
         let ran = run(&["run", "--", "echo", "x"]);
-        assert!(ran.out == "x\n" && ran.err.contains("reaches nothing outside"), "{ran:?}");
+        assert!(ran.out == "x\n" && ran.err.contains("has no outbound network access"), "{ran:?}");
     }
     run(&["node", "stop", "--all"]).good();
     world.nothing_left();

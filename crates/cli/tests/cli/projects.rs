@@ -79,7 +79,7 @@ fn files_are_copied_both_ways() {
     complains(&["cp", "-L", "box:/srv/dangling", "."], &["No such file"]);
     complains(&["cp", "box:/no/such", "."], &["box:/no/such", "No such file"]);
     complains(&["cp", "no-such", "box:/srv"], &["no-such"]);
-    complains(&["cp", "src", "box:/no/such/place"], &["/no/such/place", "make it first"]);
+    complains(&["cp", "src", "box:/no/such/place"], &["/no/such/place", "create it first"]);
     complains(&["cp", "src", "box:/srv/renamed"], &["/srv/renamed", "is a file"]);
     complains(&["cp", "box:/srv/src", "src/deep/file"], &["is a file"]);
     complains(&["cp", "a", "b"], &["CONTAINER:PATH"]);
@@ -354,7 +354,7 @@ fn the_busiest_are_on_top() {
     use std::io::{Read, Write};
     use std::os::fd::AsFd;
     let world = World::new();
-    world.output(&["top"]).complains(125, &["no node runs"]);
+    world.output(&["top"]).complains(125, &["no node is running"]);
     world.output(&["node", "start"]).good();
     world.output(&["run", "-d", "--name", "idle", "--", "sleep", "1000"]).good();
     assert!(world.output(&["top"]).good().contains("idle"));

@@ -168,7 +168,7 @@ fn a_change_that_its_daemon_died_over_is_asked_for_once() {
     let asked = || fs::read_to_string(cluster.0.work().join("asked")).unwrap_or_default();
     eventually("it is asked to end", || asked() == "asked\n");
     cluster.0.kill_daemon();
-    wait(stop).complains(125, &["stays", "done or not", "dvs dc ls -a"]);
+    wait(stop).complains(125, &["stays", "outcome is unknown", "dvs ls -a"]);
     assert_eq!(cluster.inspect("stays")["state"], "running");
     assert_eq!(asked(), "asked\n");
     cluster.good(&["rm", "-f", "stays"]);

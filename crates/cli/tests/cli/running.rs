@@ -337,7 +337,7 @@ fn names_are_unique_on_a_cluster() {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let output = first_line(&mut child);
-    world.run(&["--name", "web", "--", "true"]).complains(125, &["web", "dvs dc rm web"]);
+    world.run(&["--name", "web", "--", "true"]).complains(125, &["web", "dvs rm -f web"]);
     world.run(&["--nodes", "2", "--", "true"]).complains(125, &["2 nodes", "dvs node start"]);
     world.output(&["node", "stop", "n1"]).complains(125, &["web", "--force"]);
     assert_eq!(world.output(&["dc", "rm", "web", "--json"]).json()["removed"][0], "web");

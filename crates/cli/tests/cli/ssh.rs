@@ -367,7 +367,7 @@ fn hosts_are_added_started_again_and_commanded_over_ssh() {
     servers.run(&["node", "add", "behind"]).complains(125, &["host behind", "--listen"]);
     servers.run(&["node", "add", "b", "c", "--name", "x"]).complains(125, &["single host"]);
     let added = servers.run(&["node", "add", "root@b"]);
-    added.complains(0, &["a cluster was made", "10.77.0.1:7117"]);
+    added.complains(0, &["created a cluster", "10.77.0.1:7117"]);
     assert!(added.out.starts_with("NODE ") && added.out.contains("\nb "), "{added:?}");
     servers.run(&["node", "add", "c", "--name", "b"]).complains(125, &["host c", "--name"]);
     servers.net.output(3, &["node", "start", "--listen", &Net::address(3)]).good();

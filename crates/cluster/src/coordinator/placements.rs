@@ -42,7 +42,7 @@ impl Local {
             format!("move its copies first: dvs node drain --migrate {name}")
         } else {
             format!(
-                "bring it back, or give that copy up: dvs copies promote {} --to NODE --force, or remove the {}",
+                "bring it back, or abandon that copy: dvs copies promote {} --to NODE --force, or remove the {}",
                 placement.argument(),
                 placement.kind.word()
             )

@@ -104,7 +104,7 @@ struct Token {
 pub(crate) enum Refusal {
     /// Unknown, used, or too old: which of them is nobody's business.
     #[error(
-        "the token is not valid: it was used, is too old, or was never given; make a new one: dvs node token"
+        "the token is not valid: it was used, has expired, or was never issued; create a new one: dvs node token"
     )]
     Token,
     /// Taken.
@@ -120,14 +120,14 @@ pub(crate) enum Refusal {
     Full,
     /// Bound.
     #[error(
-        "{MAX_TOKENS} tokens are valid, which is the limit; wait until some are used or too old"
+        "{MAX_TOKENS} tokens are valid, which is the limit; wait until some are used or expire"
     )]
     TooManyTokens,
     /// Out of range.
     #[error("a token is valid for 1 second to a week, and for 1 to {MAX_TOKEN_USES} nodes")]
     BadToken,
     /// No such member.
-    #[error("no node of the cluster is called {0}; its nodes: dvs node ls")]
+    #[error("no node of the cluster is called {0}; see: dvs node ls")]
     Unknown(String),
     /// The requesting node itself.
     #[error("{0} cannot remove itself; run this on another member")]

@@ -257,12 +257,12 @@ impl Membership {
         let state = self.lock();
         if state.identity.ends < now() {
             return Some(format!(
-                "this host's certificate has expired, or its clock is wrong; remove it on another member (dvs node rm {}), leave the cluster here (dvs node stop, dvs node leave) and join it anew",
+                "this host's certificate has expired, or its clock is wrong; remove it on another member (dvs node rm {}), leave the cluster here (dvs node stop, dvs node leave) and join it again",
                 state.identity.name
             ));
         }
         state.refused.then(|| {
-            "the cluster does not accept this host's certificate: it was removed from there; leave the cluster (dvs node stop, dvs node leave) and join it anew".to_owned()
+            "the cluster does not accept this host's certificate: it was removed from there; leave the cluster (dvs node stop, dvs node leave) and join it again".to_owned()
         })
     }
 

@@ -232,7 +232,7 @@ impl Store {
             .map_err(|error| self.failed("read", &path, &error))?;
         decode(&bytes).map(Some).ok_or_else(|| {
             Failure::new(format!(
-                "{} is damaged or of another version of dvs; forget the cluster (dvs node leave --force) and join it anew",
+                "{} is damaged or of another version of dvs; forget the cluster (dvs node leave --force) and join it again",
                 path.display()
             ))
         })

@@ -52,7 +52,7 @@ impl Token {
     pub fn parse(word: &str) -> Result<Token, Failure> {
         let wrong = || {
             Failure::new(
-                "this is no token; print one on a member of the cluster: dvs node token (a token is one word that begins with dvs1)",
+                "this is not a join token; print one on a member of the cluster: dvs node token (a token is one word that begins with dvs1)",
             )
         };
         let hex = word.trim().strip_prefix(PREFIX).ok_or_else(wrong)?;

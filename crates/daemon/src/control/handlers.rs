@@ -58,7 +58,7 @@ impl Host {
         match self.find(name)? {
             Found::Detached(entry) => Ok(entry),
             Found::Followed(_) => Err(ErrorKind::Conflict.error(format!(
-                "container {name} is followed by the command that started it, {what}; only those of dvs run -d can be asked for it"
+                "container {name} runs in the foreground of the command that started it, {what}; this needs a detached container (dvs run -d)"
             ))),
         }
     }
@@ -70,7 +70,7 @@ impl Host {
 
     /// The detached one of a name, for its files.
     pub(crate) fn detached_files(&self, name: &str) -> Result<Arc<Entry>, Error> {
-        self.find_detached(name, "and its files end with it")
+        self.find_detached(name, "and its files are removed when it exits")
     }
 
     /// Looks at what is kept of a detached container's files.
@@ -101,7 +101,7 @@ impl Host {
     ) -> Result<Arc<Entry>, Error> {
         if self.config().session.is_some() {
             return Err(ErrorKind::Conflict.error(
-                "this node ends with its command and keeps no containers; start one that stays: dvs node start",
+                "a temporary node cannot run detached containers; start a persistent node: dvs node start",
             ));
         }
         dvs_runtime::preflight::check_limits(&options)
@@ -272,7 +272,7 @@ impl Host {
                 Ok(())
             }
             Found::Followed(_) if restart => Err(ErrorKind::Conflict.error(format!(
-                "container {name} is followed by the command that started it and ends with it; only those of dvs run -d can be started again"
+                "container {name} runs in the foreground of the command that started it; only detached containers (dvs run -d) can be started again"
             ))),
             Found::Followed(home) => {
                 let options = home.facts().map(|facts| facts.options).unwrap_or_default();
@@ -345,13 +345,13 @@ impl Host {
     pub(crate) fn kill_container(&self, name: &str, signal: i32) -> Result<(), Error> {
         if !(1..=64).contains(&signal) {
             return Err(
-                ErrorKind::InvalidInput.error(format!("{signal} is no signal; they are 1 to 64"))
+                ErrorKind::InvalidInput.error(format!("{signal} is not a signal; give a number from 1 to 64"))
             );
         }
         // Who would send it is frozen, too.
         if signal != libc::SIGKILL && self.home(name).is_ok_and(|home| home.is_frozen()) {
             return Err(ErrorKind::Conflict.error(format!(
-                "container {name} is paused and takes no signal; first: dvs unpause {name}, or end it: dvs stop {name}"
+                "container {name} is paused and cannot receive signals; first: dvs unpause {name}, or stop it: dvs stop {name}"
             )));
         }
         // A container with --rm is gone before the event is recorded.
@@ -359,7 +359,7 @@ impl Host {
         match self.find(name)? {
             Found::Detached(entry) if entry.phase() == Phase::Exited => {
                 return Err(ErrorKind::Conflict
-                    .error(format!("container {name} does not run; start it: dvs start {name}")));
+                    .error(format!("container {name} is not running; start it: dvs start {name}")));
             }
             Found::Detached(entry) if signal == libc::SIGKILL => self.end_by_force(name, &entry)?,
             Found::Detached(entry) => {
@@ -373,7 +373,7 @@ impl Host {
                     Err(_) if stops => {}
                     Err(_) => {
                         return Err(ErrorKind::Conflict.error(format!(
-                            "container {name} is between two runs; try again, or end it: dvs kill {name}"
+                            "container {name} is between two runs; try again, or kill it: dvs kill {name}"
                         )));
                     }
                 }
@@ -488,7 +488,7 @@ impl Host {
         self.find(name)?;
         let home = self.home(name).map_err(|_| {
             ErrorKind::Conflict
-                .error(format!("container {name} does not run; start it: dvs start {name}"))
+                .error(format!("container {name} is not running; start it: dvs start {name}"))
         })?;
         home.migrate(request)
     }
@@ -498,7 +498,7 @@ impl Host {
         self.find(name)?;
         let home = self.home(name).map_err(|_| {
             ErrorKind::Conflict
-                .error(format!("container {name} does not run; start it: dvs start {name}"))
+                .error(format!("container {name} is not running; start it: dvs start {name}"))
         })?;
         if home.is_frozen() == frozen {
             let state = if frozen { "paused already" } else { "not paused" };
@@ -516,7 +516,7 @@ impl Host {
                 self.find(name)?;
                 vec![self.home(name).map_err(|_| {
                     ErrorKind::Conflict
-                        .error(format!("container {name} does not run; start it: dvs start {name}"))
+                        .error(format!("container {name} is not running; start it: dvs start {name}"))
                 })?]
             }
             None => self.running(),
@@ -530,14 +530,14 @@ impl Host {
         match (&found, limits.restart) {
             (Found::Followed(_), Some(_)) => {
                 return Err(ErrorKind::Conflict.error(format!(
-                    "--restart: container {name} is followed by a command and ends with it"
+                    "--restart: container {name} runs in the foreground; only a detached container has a restart policy"
                 )));
             }
             (Found::Detached(entry), Some(policy))
                 if policy != RestartPolicy::No && entry.options().1.remove_at_end =>
             {
                 return Err(ErrorKind::Conflict.error(format!(
-                    "--restart {policy}: container {name} was run with --rm, and is removed at its end"
+                    "--restart {policy}: container {name} was run with --rm, and is removed when it exits"
                 )));
             }
             _ => {}
@@ -561,7 +561,7 @@ impl Host {
             (None, Found::Detached(entry)) => change.check(name, &entry.details(false).options)?,
             (None, Found::Followed(_)) => {
                 return Err(ErrorKind::Conflict
-                    .error(format!("container {name} does not run yet; try again")));
+                    .error(format!("container {name} is not running yet; try again")));
             }
         }
         home.map_or(Ok(()), |home| home.change_networks(self, change))?;
@@ -582,13 +582,13 @@ pub(crate) enum Awaited {
 
 fn runs(name: &str) -> Error {
     ErrorKind::Conflict.error(format!(
-        "container {name} runs; stop it first (dvs stop {name}), or end and remove it: dvs rm -f {name}"
+        "container {name} is running; stop it first (dvs stop {name}), or kill and remove it: dvs rm -f {name}"
     ))
 }
 
 pub(crate) fn does_not_end(name: &str) -> Error {
     ErrorKind::Other.error(format!(
-        "container {name} has not ended within {} s; see: dvs node logs",
+        "container {name} has not exited within {} s; see: dvs node logs",
         FORCE_PATIENCE.as_secs()
     ))
 }

@@ -299,7 +299,7 @@ fn attach(
         // It may have ended while there was no daemon.
         program if program.is_some() || since.is_some() => Ok((entry, program)),
         _ => Err(ErrorKind::Conflict
-            .error(format!("container {name} does not run; start it: dvs start {name}"))),
+            .error(format!("container {name} is not running; start it: dvs start {name}"))),
     });
     let (entry, program) = match looked {
         Ok(found) => found,

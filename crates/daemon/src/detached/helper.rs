@@ -34,7 +34,7 @@ impl Entry {
         let state = waited.unwrap_or_else(PoisonError::into_inner).0;
         if state.visited {
             return Err(Failure::new(format!(
-                "files of container {} are being copied; try again when dvs cp has ended",
+                "files of container {} are being copied; try again when dvs cp has finished",
                 state.record.name
             )));
         }

@@ -14,7 +14,7 @@ impl Host {
         names::check("snapshot", name).map_err(|failure| ErrorKind::InvalidInput.wrap(failure))?;
         if !entry.files().join("ready").is_symlink() {
             return Err(ErrorKind::Conflict.error(format!(
-                "container {container} has no kept files; see: dvs fs check {container}"
+                "container {container} has no persistent files; see: dvs fs check {container}"
             )));
         }
         let draft = Draft::create(&self.config().state, name)?;

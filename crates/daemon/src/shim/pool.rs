@@ -96,7 +96,7 @@ impl Pool {
             state if state.all.len() < MAX_SHIMS => state.guess.clone(),
             _ => {
                 return Err(Failure::new(format!(
-                    "node {} serves {MAX_SHIMS} containers, which is the limit; end some: dvs rm -f CONTAINER",
+                    "node {} serves {MAX_SHIMS} containers, which is the limit; remove some: dvs rm -f CONTAINER",
                     host.config().name
                 )));
             }

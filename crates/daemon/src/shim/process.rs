@@ -139,7 +139,7 @@ impl Shim {
             let [readable, signalled, _] = waits.map(|wait| wait.ready != 0);
             let is_due = due.is_some_and(|due| Instant::now() >= due);
             match line {
-                _ if signalled => return log::info!("told to end by a signal"),
+                _ if signalled => return log::info!("stopping on a signal"),
                 Some(line) if is_due => due = self.tick(&line).then(|| Instant::now() + TICK),
                 Some(line) if readable => match line.receive() {
                     Ok((Order::Serve(order), descriptors, reply)) => {

@@ -47,7 +47,7 @@ impl Remote {
                 Ok(Started { container, pid, warnings, terminal: terminal.pop(), program })
             }
             (Response::Failed(failure), _) => Err(failure),
-            _ => Err(Failure::new("a shim gave an answer that does not fit")),
+            _ => Err(Failure::new("a shim gave an unexpected answer")),
         }
     }
 }

@@ -161,10 +161,10 @@ impl Remote {
         let name = self.name();
         Failure::new(match error {
             WireError::Closed => {
-                format!("container {name} does not run yet, or not any more; see: dvs dc ls -a")
+                format!("container {name} has not started yet, or has exited; see: dvs ls -a")
             }
             other => format!(
-                "the shim of container {name} does not answer ({other}); end it: dvs rm -f {name}"
+                "the shim of container {name} does not answer ({other}); remove the container: dvs rm -f {name}"
             ),
         })
     }

@@ -157,7 +157,7 @@ impl Host {
         if !fits || self.shims().get(id).is_some() {
             let own = &self.config().name;
             return Err(Failure::new(format!(
-                "node {own} takes no part of container {id:x} from node {from}"
+                "node {own} refuses to join container {id:x} from node {from}"
             )));
         }
         let assignment =

@@ -161,11 +161,11 @@ impl Host {
             && self.may_restart().is_ok()
             && crate::guard::is_parent()
         {
-            log::warn!("another node has given this one up: the daemon restarts");
+            log::warn!("another node has declared this one lost: the daemon restarts");
             crate::shim::replicas::kill_self();
         }
         if self.may_stop(false).is_ok() && !self.renewing.swap(true, Ordering::SeqCst) {
-            log::warn!("another node has given this one up: it begins anew");
+            log::warn!("another node has declared this one lost: it restarts with a new incarnation");
             self.stop();
         }
     }
@@ -409,7 +409,7 @@ impl Host {
                 Ok(home) if !self.ending.load(Ordering::SeqCst) => {
                     let warning = |why: &String| {
                         format!(
-                            "this container reaches nothing outside, and each of its nodes has a localhost of its own: {why} (see dvs doctor; --network none says no more)"
+                            "this container has no outbound network access, and each of its nodes has a separate localhost: {why} (see dvs doctor; --network none silences this warning)"
                         )
                     };
                     return Ok((name, home, lacks.map(warning)));
@@ -440,7 +440,7 @@ impl Host {
     ) -> Result<Arc<Home>, Failure> {
         if self.duty.is_none() && dvs_api::settings::Settings::of(&options)?.needs_fence() {
             return Err(Failure::new(
-                "replicated files need the permanent nodes of a cluster; see: dvs node ls",
+                "replicated files need the persistent nodes of a cluster; see: dvs node ls",
             ));
         }
         let mut path = self.container_folder(id);
@@ -513,7 +513,7 @@ impl Host {
         number: &str,
     ) -> Result<(Started, KeptStreams), Failure> {
         let id = u64::from_str_radix(number, 16)
-            .map_err(|_| Failure::new(format!("{number:?} is no number of a container")))?;
+            .map_err(|_| Failure::new(format!("{number:?} is not a container number")))?;
         if let Some(remote) = self.shims.get(id) {
             return remote.adopt(self, name);
         }
@@ -535,7 +535,7 @@ impl Host {
         }
         if homes.len() >= MAX_CONTAINERS {
             return Err(ErrorKind::Conflict.error(format!(
-                "{MAX_CONTAINERS} containers run on this node, which is the limit; end some: dvs rm -f CONTAINER"
+                "{MAX_CONTAINERS} containers run on this node, which is the limit; remove some: dvs rm -f CONTAINER"
             )));
         }
         let fresh = || (fresh_number(u64::from(self.config.id)) >> 8).max(FIRST_CONTAINER);
@@ -551,12 +551,12 @@ impl Host {
                 check_name(name)?;
                 if homes.contains_key(name) {
                     return Err(ErrorKind::Conflict.error(format!(
-                        "a container called {name} runs already; choose another name, or end it: dvs dc rm {name}"
+                        "a container called {name} is already running; choose another name, or remove it: dvs rm -f {name}"
                     )));
                 }
                 if !kept && self.detached.get(name).is_some() {
                     return Err(ErrorKind::Conflict.error(format!(
-                        "a container called {name} is kept; choose another name, start it again (dvs start {name}), or remove it: dvs rm {name}"
+                        "a container called {name} already exists; choose another name, start it again (dvs start {name}), or remove it: dvs rm {name}"
                     )));
                 }
                 if !kept {
@@ -647,11 +647,11 @@ impl Host {
         match lock(&self.homes).get(name) {
             Some(Slot::Running(home)) => Ok(home.clone()),
             Some(Slot::Reserved(_)) => Err(ErrorKind::Conflict
-                .error(format!("container {name} is being made; try again in a moment"))),
+                .error(format!("container {name} is being created; try again in a moment"))),
             None if self.detached.get(name).is_some() => Err(ErrorKind::Conflict
-                .error(format!("container {name} does not run; start it: dvs start {name}"))),
+                .error(format!("container {name} is not running; start it: dvs start {name}"))),
             None => Err(ErrorKind::NotFound
-                .error(format!("no container is called {name}; the running ones: dvs dc ls"))),
+                .error(format!("no container is called {name}; see: dvs ls"))),
         }
     }
 
@@ -712,7 +712,7 @@ impl Host {
             return Ok(());
         }
         Err(Failure::new(format!(
-            "node {} cannot be restarted without ending containers that are being made ({}); try again in a moment, or add --force",
+            "node {} cannot be restarted without killing containers that are being created ({}); try again in a moment, or add --force",
             self.config.name,
             ending.join(", ")
         )))
@@ -726,12 +726,12 @@ impl Host {
             return Ok(());
         }
         let what = if names.is_empty() {
-            format!("parts of {parts} containers")
+            format!("containers of other nodes ({parts})")
         } else {
             format!("containers ({})", names.join(", "))
         };
         Err(Failure::new(format!(
-            "node {} runs {what}; end them first (dvs dc rm), or add --force",
+            "node {} runs {what}; remove them first (dvs rm -f), or add --force",
             self.config.name
         )))
     }
@@ -770,11 +770,11 @@ impl Host {
         let mut homes = lock(&self.homes);
         if homes.contains_key(to) || self.detached.get(to).is_some() {
             return Err(ErrorKind::Conflict
-                .error(format!("a container called {to} is there already; choose another name")));
+                .error(format!("a container called {to} already exists; choose another name")));
         }
         if matches!(homes.get(name), Some(Slot::Reserved(_))) {
             return Err(ErrorKind::Conflict
-                .error(format!("container {name} is being made; try again in a moment")));
+                .error(format!("container {name} is being created; try again in a moment")));
         }
         if let Some(slot) = homes.remove(name) {
             if let Slot::Running(home) = &slot {

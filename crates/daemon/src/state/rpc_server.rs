@@ -206,7 +206,7 @@ impl Host {
         match lock(&self.parts).entry(id) {
             // What is there stays: the one who asks may not be the one it belongs to.
             Entry::Occupied(_) => {
-                return Answer::Failed(format!("container {id:x} has a part here already"));
+                return Answer::Failed(format!("container {id:x} is already running on this node"));
             }
             Entry::Vacant(place) => place.insert(PartSlot::Building(description.home)),
         };
@@ -238,7 +238,7 @@ impl Host {
                 drop(parts);
                 part.end();
                 lock(&self.parts).remove(&id);
-                Answer::Failed(format!("container {id:x} was ended while its part was built"))
+                Answer::Failed(format!("container {id:x} was stopped while it was being set up on this node"))
             }
             Err(failure) => {
                 parts.remove(&id);
@@ -318,5 +318,5 @@ fn done(result: Result<(), Failure>) -> Answer {
 }
 
 fn unknown(dc: u64) -> Answer {
-    Answer::Failed(format!("container {dc:x} has no part here"))
+    Answer::Failed(format!("container {dc:x} is not running on this node"))
 }

@@ -107,7 +107,7 @@ impl Daemons {
                 || matches!(daemon, Daemon::Local(folder) if folder.starts_with(folders.nodes()))
         });
         let mut failure = (!matches!(alive.first(), Some(Daemon::Local(_))))
-            .then(|| Failure::new("no node runs; start one: dvs node start"));
+            .then(|| Failure::new("no node is running; start one: dvs node start"));
         let is_due = |daemon: &Daemon| {
             self.unreachable.get(daemon).is_none_or(|tried| tried.elapsed() > REDIAL)
         };

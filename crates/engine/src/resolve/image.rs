@@ -42,7 +42,7 @@ pub(super) fn image(resolver: &Resolver<'_>) -> Result<Root, Error> {
     let layer = |word: &PathBuf| {
         let wrong = |what: &str| invalid(format!("--layer {}: {what}", word.display()));
         let real = folder(&current.join(word)).map_err(|what| wrong(&what))?;
-        real.ok_or_else(|| wrong("the host's root can only be the image itself"))
+        real.ok_or_else(|| wrong("the host's root can be the image, but not a layer"))
     };
     let layers: Vec<PathBuf> = layers.iter().map(layer).collect::<Result<_, _>>()?;
     let is_host = word == Path::new("host");

@@ -249,13 +249,13 @@ fn check(spec: &RunSpec) -> Result<(), Failure> {
         spec.health.test.as_ref().is_some_and(|it| *it != crate::spec::HealthTest::Disabled);
     Err(Failure::new(match spec.mode {
         Mode::Foreground if restarts || has_check => {
-            "--restart and --health-cmd are for containers that their node keeps; add -d".into()
+            "--restart and --health-cmd need a detached container; add -d".into()
         }
         Mode::Detached | Mode::Attached if !spec.hosts.is_empty() => {
-            "the nodes of --hosts end with their command, and -d waits for none; make a cluster that stays: dvs node add HOST".into()
+            "--hosts starts temporary nodes, and -d needs persistent ones; create a cluster: dvs node add HOST".into()
         }
         _ if spec.remove_at_end && restarts => {
-            format!("--rm and --restart {} exclude each other: leave one away", spec.restart)
+            format!("--rm and --restart {} cannot be used together; remove one", spec.restart)
         }
         _ if spec.publish_everywhere && spec.ports.is_empty() && !spec.publish_all => {
             "--publish-everywhere needs a published port; add one".into()

@@ -22,7 +22,7 @@ pub(super) fn apply(
         Network::None if spec.ports.is_empty() => NetworkOption::None,
         Network::None => {
             return Err(Failure::new(
-                "--publish: nothing reaches a container with --network none; leave that away",
+                "--publish: nothing reaches a container with --network none; remove one of the two",
             ));
         }
     };
@@ -32,7 +32,7 @@ pub(super) fn apply(
                 options.networks.push(name.clone());
             }
             Network::None | Network::Host if spec.networks.len() > 1 => {
-                return Err(Failure::new("--network: none and host go with no other network"));
+                return Err(Failure::new("--network: none and host cannot be combined with another network"));
             }
             _ => {}
         }
@@ -40,7 +40,7 @@ pub(super) fn apply(
     spec.network_aliases.iter().try_for_each(|alias| names::check("host", alias))?;
     if options.networks.is_empty() && !spec.network_aliases.is_empty() {
         return Err(Failure::new(
-            "--network-alias is a name in a named network; say in which: --network NAME",
+            "--network-alias needs a named network; add --network NAME",
         ));
     }
     options.aliases.clone_from(&spec.network_aliases);

@@ -33,7 +33,7 @@ pub(crate) fn working_directory(current: &Path, isolated: bool) -> Result<ShareO
     let kernel = KERNEL.iter().any(|folder| current.starts_with(folder));
     if current == Path::new("/") || kernel || (system && !isolated) {
         return Err(Failure::new(format!(
-            "{SYSTEM_FOLDER}, and {} is the system's; change to a folder of your own, or give -w DIR and share with -v what is needed",
+            "{SYSTEM_FOLDER}, and {} is a system folder; change to a folder of your own, or give -w DIR and share what you need with -v",
             current.display()
         )));
     }
@@ -76,10 +76,10 @@ pub(super) fn resolve(resolver: &mut Resolver<'_>, share: &Share) -> Result<Shar
         (None, Source::Host { path, .. }) => {
             mounts::target(&current.join(path)).or_else(|_| mounts::target(&host))?
         }
-        (None, _) => return Err("a volume needs a path inside".into()),
+        (None, _) => return Err("a volume needs a path inside the container".into()),
     };
     if path.starts_with("/dev") {
-        return Err(format!("nothing can be shown at {}; choose another path", path.display()));
+        return Err(format!("nothing can be mounted at {}; choose another path", path.display()));
     }
     Ok(ShareOption { host, path, mode: share.mode })
 }

@@ -53,7 +53,7 @@ impl Engine {
             std::thread::sleep(INTERVAL);
         }
         Err(Failure::new(
-            "the change is recorded, and goes on when the cluster has a leader again; see: dvs cluster status",
+            "the change is recorded, and continues when the cluster has a leader again; see: dvs cluster status",
         ))
     }
 

@@ -21,7 +21,7 @@ impl DetachKeys {
     pub fn parse(word: &str) -> Result<DetachKeys, Failure> {
         let wrong = || {
             Failure::new(format!(
-                "--detach-keys {word}: give ctrl-LETTER (or @ [ \\ ] ^ _) or single characters, with commas between"
+                "--detach-keys {word}: give ctrl-LETTER (or @ [ \\ ] ^ _) or single characters, separated by commas"
             ))
         };
         let mut keys = Vec::new();

@@ -240,7 +240,7 @@ pub fn target(path: &Path) -> Result<PathBuf, String> {
         || path.starts_with("/proc")
         || path.starts_with("/sys")
     {
-        return Err(format!("nothing can be shown at {}; choose another path", path.display()));
+        return Err(format!("nothing can be mounted at {}; choose another path", path.display()));
     }
     Ok(path)
 }

@@ -38,7 +38,7 @@ pub fn ulimit(word: &str) -> Result<(u32, u64, u64), Failure> {
     })?;
     let value = |text: &str| match text {
         "unlimited" | "-1" => Ok(u64::MAX),
-        digits => digits.parse().map_err(|_| wrong(&format!("'{digits}' is no number"))),
+        digits => digits.parse().map_err(|_| wrong(&format!("'{digits}' is not a number"))),
     };
     let (soft, hard) = match values.split_once(':') {
         Some((soft, hard)) => (value(soft)?, value(hard)?),

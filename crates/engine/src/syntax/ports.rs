@@ -30,12 +30,12 @@ pub fn publish(word: &str) -> Result<Vec<Publish>, Failure> {
     let address = address.filter(|address| !address.is_empty()).map(|text| {
         let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
         let parsed = bare.unwrap_or(text).parse::<IpAddr>();
-        parsed.map_err(|_| wrong(word, &format!("'{text}' is no IP address")))
+        parsed.map_err(|_| wrong(word, &format!("'{text}' is not an IP address")))
     });
     let address = address.transpose()?;
     let inside = range(inside, word)?;
     if inside.0 == 0 {
-        return Err(wrong(word, "0 is no port in a container"));
+        return Err(wrong(word, "the container's port cannot be 0"));
     }
     let count = inside.1 - inside.0;
     let one = |host: (u16, u16), port: u16| Publish { address, host, port, protocol };
@@ -80,7 +80,7 @@ fn range(text: &str, word: &str) -> Result<(u16, u16), Failure> {
 }
 
 fn number(text: &str, word: &str) -> Result<u16, Failure> {
-    text.parse().map_err(|_| wrong(word, &format!("'{text}' is no port")))
+    text.parse().map_err(|_| wrong(word, &format!("'{text}' is not a valid port")))
 }
 
 #[cfg(test)]
@@ -120,13 +120,13 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         for (word, expected) in [
-            ("", "'' is no port"),
-            ("x:80", "'x' is no port"),
-            ("80:", "'' is no port"),
-            ("80:0", "0 is no port in a container"),
-            ("70000:80", "'70000' is no port"),
+            ("", "'' is not a valid port"),
+            ("x:80", "'x' is not a valid port"),
+            ("80:", "'' is not a valid port"),
+            ("80:0", "the container's port cannot be 0"),
+            ("70000:80", "'70000' is not a valid port"),
             ("80:80/sctp", "'sctp' is not tcp or udp"),
-            ("host:80:80", "'host' is no IP address"),
+            ("host:80:80", "'host' is not an IP address"),
             ("90-80:80", "a range begins with its lower port"),
             ("8000-8002:80-81", "both ranges must have the same length"),
         ] {

@@ -13,7 +13,7 @@ pub fn target(kind: Kind, written: &str) -> Result<PathBuf, String> {
     let folder = Path::new(if kind == Kind::Secret { "/run/secrets" } else { "/" });
     let path = mounts::target(&folder.join(written))?;
     if path.starts_with("/dev") || path == folder {
-        return Err(format!("nothing can be shown at {}; choose another path", path.display()));
+        return Err(format!("nothing can be mounted at {}; choose another path", path.display()));
     }
     Ok(path)
 }

@@ -248,5 +248,5 @@ fn lookup(index: &Index, word: &str) -> Result<Option<Digest>> {
 }
 
 fn unknown<T>(word: &str) -> Result<T> {
-    fail(format!("no image is called {word}; there are: dvs images"))
+    fail(format!("no image is called {word}; see: dvs images"))
 }

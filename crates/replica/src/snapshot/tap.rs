@@ -88,7 +88,7 @@ impl VolumeTap {
     /// Tells the snapshot that it misses changes from now on. It has removed the socket itself if it is complete.
     fn interrupt(&self, why: &io::Error) {
         if std::fs::remove_file(&self.socket).is_ok() {
-            log::warn!("the backup at {} is given up: {why}", self.socket.display());
+            log::warn!("the backup at {} is aborted: {why}", self.socket.display());
         }
     }
 }

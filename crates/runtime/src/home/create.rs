@@ -190,7 +190,7 @@ fn reserve(options: &ContainerOptions) -> Result<Reserved, String> {
         return Ok(Reserved::default());
     }
     if options.network != NetworkOption::Dc {
-        return Err("ports are published of a network of its own alone: --network dc".into());
+        return Err("publishing ports needs the container's own network; use --network dc".into());
     }
     if options.ports.len() > MAX_PORTS {
         return Err(format!("more than {MAX_PORTS} published ports"));

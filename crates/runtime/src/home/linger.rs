@@ -18,7 +18,7 @@ impl Home {
             if !linger.goes_on(began.elapsed(), unsent) {
                 if unsent.connections > 0 {
                     (self.notify)(format!(
-                        "the outside has not taken all that programs sent before their end; connections that are reset: {}",
+                        "external peers have not received all the data that programs sent before they exited; connections that are reset: {}",
                         unsent.connections
                     ));
                 }

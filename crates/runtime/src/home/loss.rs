@@ -18,9 +18,9 @@ impl Home {
         self.forget_node(node);
         self.sizer.wake();
         let consequence = if self.description.retries_lost() {
-            "its programs start again, unless they have read input, written output, got a signal or no retry left; those end as killed (137)"
+            "its programs start again, unless they have read input, written output, got a signal or no retry left; those are killed (137)"
         } else {
-            "programs that ran there ended as killed (137); the container goes on without it. --retry-lost N starts such programs again"
+            "programs that ran there were killed (137); the container continues without that node. --retry-lost N starts such programs again"
         };
         (self.notify)(format!("node {} was lost: {consequence}", self.name_of(node)));
     }

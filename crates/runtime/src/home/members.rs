@@ -194,7 +194,7 @@ impl Home {
             Err(failure) => Some(failure.message),
         };
         let Some(why) = unwritten else { return Ok(()) };
-        let sentence = format!("not all that programs wrote could be stored: {why}");
+        let sentence = format!("some writes of programs could not be stored: {why}");
         (self.notify)(format!("node {}: {sentence}", self.name_of(node)));
         Err(vec![sentence])
     }
@@ -207,7 +207,7 @@ impl Home {
             self.evacuate(node)?;
             // A program may have been on its way to the node.
             let Answer::Remains(remains, unsent) = self.admit(node, Admission::Closed)? else {
-                return Err(vec!["the node did not say what remains on it".into()]);
+                return Err(vec!["the node did not report what remains on it".into()]);
             };
             let connections = unsent.connections + remains.len() as u64;
             if connections == 0 {

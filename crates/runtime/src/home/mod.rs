@@ -229,7 +229,7 @@ impl Home {
     /// # Errors
     /// When it does not run (any more).
     pub fn signal_first(&self, signal: i32, group: bool) -> Result<(), Failure> {
-        let gone = || Failure::new(format!("container {} does not run", self.name()));
+        let gone = || Failure::new(format!("container {} is not running", self.name()));
         let first = self.first.get().ok_or_else(gone)?;
         match self.part.personality.signal_program(first, signal, group) {
             Ok(()) => Ok(()),
@@ -437,7 +437,7 @@ impl Home {
         let container = self.name();
         if self.is_frozen() {
             return Err(Failure::new(format!(
-                "container {container} is paused; let it go on first: dvs unpause {container}"
+                "container {container} is paused; resume it first: dvs unpause {container}"
             )));
         }
         let (program, terminal) =
@@ -535,7 +535,7 @@ impl Home {
         for (node, errno) in parts.iter().filter_map(|(node, part)| Some((*node, part.lost?))) {
             let (node, error) = (self.name_of(node), std::io::Error::from_raw_os_error(errno));
             (self.notify)(format!(
-                "node {node}: not all that programs wrote could be stored: {error}"
+                "node {node}: some writes of programs could not be stored: {error}"
             ));
         }
         let statistics = self.sum(&parts, wall);

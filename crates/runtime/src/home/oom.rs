@@ -62,7 +62,7 @@ impl Home {
         for (node, part) in parts.iter().filter(|(_, part)| part.starved > 0) {
             self.count_oom_kills(*node, part.starved);
             (self.notify)(format!(
-                "node {}: the container had used up its memory there, so the kernel ended {} of its processes (137); give more with {flag}",
+                "node {}: the container had used up its memory there, so the kernel killed {} of its processes (137); give more with {flag}",
                 self.name_of(*node),
                 part.starved
             ));

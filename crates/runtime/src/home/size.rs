@@ -84,7 +84,7 @@ impl Home {
         let count = wanted.range.map_or(available, |(min, max)| kept.len().clamp(min, max));
         if count > available {
             return Err(ErrorKind::Unavailable.error(format!(
-                "{count} nodes are asked for and {available} are available; {}",
+                "{count} nodes were requested and {available} are available; {}",
                 eligible.advice
             )));
         }
@@ -101,7 +101,7 @@ impl Home {
         }
         if !obstacles.is_empty() {
             return Err(ErrorKind::Conflict.error(format!(
-                "{}; end these or wait for them, and try again",
+                "{}; stop these or wait for them, and try again",
                 obstacles.join("; ")
             )));
         }
@@ -125,7 +125,7 @@ impl Home {
             |why: String| Err(ErrorKind::Conflict.error(format!("container {name} {why}")));
         let Some(cluster) = self.growable() else {
             return refusal(if self.host.config().session.is_some() {
-                "runs on temporary nodes and cannot be resized; start permanent ones first: dvs node start".into()
+                "runs on temporary nodes and cannot be resized; start persistent ones first: dvs node start".into()
             } else {
                 "was created in one-node mode and cannot grow; start it with --nodes 1:MAX".into()
             });
@@ -135,7 +135,7 @@ impl Home {
             return refusal(format!("is paused; first: dvs unpause {name}"));
         }
         if self.first.get().is_none() || lock(&self.ended).is_some() {
-            return refusal("is starting or ending; see: dvs dc ls".into());
+            return refusal("is starting or stopping; see: dvs ls".into());
         }
         Ok((cluster, turn))
     }
