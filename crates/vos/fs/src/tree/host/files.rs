@@ -537,7 +537,8 @@ impl HostTree {
             earlier
         });
         // A descriptor may begin where another one has stopped.
-        if cookie == 0 || lock(listing).is_empty() {
+        let former = Arc::clone(&lock(listing));
+        if cookie == 0 || former.first().is_none_or(|(name, ..)| name.is_empty()) {
             let record = self.record(file.inode)?;
             let parent = record.place.as_ref().map_or(
                 if record.id() == ROOT { ROOT.number } else { record.number },
@@ -553,6 +554,10 @@ impl HostTree {
             // A removed directory has no names.
             if record.place.is_some() || record.permanent {
                 names.extend(self.names(&record)?);
+            }
+            // The cookies of a predecessor's listing would skip or repeat names in another one.
+            if cookie != 0 && !former.is_empty() && *former != super::succession::digest(&names) {
+                return Err(libc::ESTALE);
             }
             self.note_listing((file.inode.number, reader), Some(&names));
             *lock(listing) = Arc::new(names);

@@ -66,12 +66,19 @@ pub struct Succession {
 type Reader = (u64, u64);
 /// The numbers of readers come round: they are the high half of cookies, which are positive.
 const READERS: u64 = 1 << 31;
-/// Most bytes of listings in the journal. Of further ones a successor makes new ones, which is right if nothing has changed.
+/// Most bytes of listings in the journal. Further ones are stored as their [`digest`].
 const MAX_LISTED: usize = 32 << 20;
 
 /// At most so many bytes a listing takes there.
 fn size(listing: &[Listed]) -> usize {
     listing.iter().map(|(name, ..)| name.len() + 16).sum()
+}
+
+/// Stands for a listing that is too large for the journal. No real entry has an empty name.
+pub(super) fn digest(listing: &[Listed]) -> [Listed; 1] {
+    let mut hasher = crc32fast::Hasher::new();
+    listing.iter().for_each(|(name, ..)| name.hash(&mut hasher));
+    [(Vec::new(), listing.len() as u64, hasher.finalize())]
 }
 
 /// The part of it that a tree keeps.
@@ -261,11 +268,13 @@ impl HostTree {
         let Some(Heritage { journal, listed, .. }) = &self.heritage else { return };
         let (key, mut listed) = (store::Key { kind: LISTING, first, second }, lock(listed));
         listed.remove(&(first, second));
-        match listing.filter(|it| listed.values().sum::<usize>() + size(it) <= MAX_LISTED) {
-            Some(listing) => {
+        let room = MAX_LISTED.saturating_sub(listed.values().sum()).min(store::MAX_VALUE);
+        match listing {
+            Some(listing) if size(listing) <= room => {
                 listed.insert((first, second), size(listing));
                 journal.put(key, &listing);
             }
+            Some(listing) => journal.put(key, &digest(listing).as_slice()),
             None => journal.remove(key),
         }
     }

@@ -207,3 +207,28 @@ fn an_append_that_is_done_again_overwrites_nothing() {
         assert_eq!(std::fs::read_to_string(&log).expect("read"), format!("old{wanted}"));
     }
 }
+
+#[test]
+fn a_listing_beyond_the_journal_continues_only_if_it_is_unchanged() {
+    let folder = Folder::new("lasting-listing");
+    let file = folder.file("image/first", "");
+    let name = |number| format!("large/{number:0>250}");
+    folder.folder("image/large");
+    for number in 0..34_000 {
+        std::fs::hard_link(&file, folder.at("image").join(name(number))).expect("a link");
+    }
+    let image = Image::Directory(folder.at("image"));
+    let (config, line) = (configuration(&folder, image, Vec::new(), own_ids()), Line::new());
+    let page = |tree: &HostTree, cookie| {
+        let directory = at(tree, "large").expect("there").attributes.inode;
+        let file = tree.open(&CALLER, directory, 0).expect("opened").file;
+        tree.write_down();
+        tree.read_directory(file, cookie, 4096)
+    };
+    let first = page(&line.next(&config), 0).expect("listed");
+    let tree = line.next(&config);
+    assert_eq!(page(&tree, first[3].cookie).expect("listed")[0].name, first[4].name);
+    unlink(&tree, &name(7)).expect("removed");
+    drop(tree);
+    assert_eq!(page(&line.next(&config), first[3].cookie), Err(libc::ESTALE));
+}
