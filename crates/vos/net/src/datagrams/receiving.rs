@@ -146,7 +146,8 @@ impl Datagrams {
                 Err(errno) => {
                     log::warn!("descriptors of a datagram from node {from}: errno {errno}");
                     self.post(from, &Note::Returned(parcel.clone()));
-                    return Delivered::Yes;
+                    // Linux also delivers the bytes when the receiver has no free descriptor.
+                    *made = Some(Vec::new());
                 }
             }
         }

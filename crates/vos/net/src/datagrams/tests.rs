@@ -37,6 +37,9 @@ impl StreamTransport for Channel {
     }
 }
 
+/// So many descriptors in one message cannot be unpacked.
+const TOO_MANY: usize = 3;
+
 /// Descriptors on their way, each message's at its number.
 #[derive(Default)]
 struct Packed(Mutex<Vec<Vec<OwnedFd>>>);
@@ -54,7 +57,8 @@ impl Doors for Packed {
 
     fn unpack(&self, _: u16, content: &[u8]) -> Result<Vec<OwnedFd>, i32> {
         let number = u32::from_le_bytes(content.try_into().unwrap()) as usize;
-        Ok(std::mem::take(&mut self.0.lock().unwrap()[number]))
+        let descriptors = std::mem::take(&mut self.0.lock().unwrap()[number]);
+        if descriptors.len() == TOO_MANY { Err(libc::EMFILE) } else { Ok(descriptors) }
     }
 
     fn returned(&self, _: u16, _: &[u8]) {}
@@ -234,6 +238,17 @@ fn who_has_no_name_can_send_and_descriptors_come_along() {
     assert_eq!(dvs_sys::descriptor::poll(&mut wait, Some(60_000)).unwrap(), 1);
     let message = datagram::receive(&server, &mut [0; 9], false).unwrap();
     assert_eq!((message.length, message.name, message.descriptors.len()), (4, Vec::new(), 2));
+}
+
+#[test]
+fn the_bytes_arrive_if_their_descriptors_cannot_be_created() {
+    let world = World::new();
+    let (server, client) = (world.bind(1, "server"), UnixDatagram::unbound().unwrap());
+    client.connect(world.path(2, "server")).unwrap();
+    datagram::send(&client, None, b"with", &[client.as_fd(); TOO_MANY], None).unwrap();
+    assert!(dvs_sys::descriptor::wait_readable(server.as_fd(), Some(60_000)).unwrap());
+    let message = datagram::receive(&server, &mut [0; 9], false).unwrap();
+    assert_eq!((message.length, message.descriptors.len()), (4, 0));
 }
 
 #[test]
