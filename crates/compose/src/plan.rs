@@ -186,12 +186,16 @@ pub(crate) fn is_so(container: &ContainerDetails, condition: Condition) -> Resul
     let ended = container.state == ContainerState::Exited;
     match condition {
         Condition::Started => Ok(true),
-        Condition::Healthy if ended => never("has exited, and other services wait until it is healthy"),
+        Condition::Healthy if ended => {
+            never("has exited, and other services wait until it is healthy")
+        }
         Condition::Healthy => match container.health {
             Health::Healthy => Ok(true),
             Health::Starting => Ok(false),
             Health::Unhealthy => never("is not healthy, and other services wait for that"),
-            Health::None => never("has no healthcheck, and other services wait until it is healthy"),
+            Health::None => {
+                never("has no healthcheck, and other services wait until it is healthy")
+            }
         },
         Condition::Completed if !ended => Ok(false),
         Condition::Completed if container.exit == Some(0) => Ok(true),

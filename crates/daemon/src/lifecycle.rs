@@ -200,7 +200,10 @@ impl Ready {
                 break;
             }
             if is(2) || is(3) {
-                log::info!("stopping on request{}", if is(3) { ": the command has exited" } else { "" });
+                log::info!(
+                    "stopping on request{}",
+                    if is(3) { ": the command has exited" } else { "" }
+                );
                 break;
             }
             if is(0) {

@@ -82,8 +82,7 @@ fn decode(entry: &coordination::Entry) -> Result<Secret, Failure> {
 }
 
 fn not_found(kind: Kind, name: &str) -> Error {
-    ErrorKind::NotFound
-        .error(format!("no {0} is called {name}; see: dvs {0} ls", kind.word()))
+    ErrorKind::NotFound.error(format!("no {0} is called {name}; see: dvs {0} ls", kind.word()))
 }
 
 /// Refuses secrets whose contents together exceed a limit.

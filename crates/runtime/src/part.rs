@@ -485,7 +485,10 @@ impl Part {
     /// # Errors
     /// A sentence.
     pub(crate) fn meet(&self, neighbours: Arc<dyn Neighbours>) -> Result<(), String> {
-        let network = self.network.as_ref().ok_or("a named network needs a container with its own network")?;
+        let network = self
+            .network
+            .as_ref()
+            .ok_or("a named network needs a container with its own network")?;
         network.member.meet(neighbours);
         Ok(())
     }

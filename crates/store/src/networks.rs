@@ -71,8 +71,9 @@ pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
     check_name(name)?;
     let path = state.join(FOLDER).join(name);
     fs::remove_dir_all(&path).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => ErrorKind::NotFound
-            .error(format!("no network is called {name}; see: dvs network ls")),
+        io::ErrorKind::NotFound => {
+            ErrorKind::NotFound.error(format!("no network is called {name}; see: dvs network ls"))
+        }
         _ => failed(&path, &error).into(),
     })?;
     // Unless there are others.

@@ -190,7 +190,9 @@ fn failed(name: &str, error: &io::Error) -> Error {
             format!("no snapshot is called {name}; see: dvs snapshot ls")
         }
         io::ErrorKind::AlreadyExists => {
-            format!("snapshot {name} exists; choose another name, or remove it: dvs snapshot rm {name}")
+            format!(
+                "snapshot {name} exists; choose another name, or remove it: dvs snapshot rm {name}"
+            )
         }
         io::ErrorKind::WouldBlock => {
             format!("snapshot {name} is being copied; try again afterwards")

@@ -66,8 +66,10 @@ pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
     }
     interrupt_backup(state, name);
     match path.symlink_metadata().and_then(|_| crate::removal::remove_tree(&path)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(ErrorKind::NotFound
-            .error(format!("no volume is called {name}; see: dvs volume ls"))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(ErrorKind::NotFound
+                .error(format!("no volume is called {name}; see: dvs volume ls")))
+        }
         removed => {
             removed.map_err(|error| failed(name, &path, &error))?;
             forget_owner(state, name)?;

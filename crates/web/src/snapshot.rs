@@ -57,7 +57,7 @@ impl Collector {
                 .map(|error| format!("services and copies may be out of date: {error}")),
         );
         if overview.revision == 0 && warnings.is_empty() && !nodes.is_empty() {
-            warnings.push("the cluster has no leader in reach; see: dvs cluster status".into());
+            warnings.push("the cluster has no reachable leader; see: dvs cluster status".into());
         }
         warnings.extend(
             catalog

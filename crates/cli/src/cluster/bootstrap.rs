@@ -73,8 +73,9 @@ impl Binary {
     /// # Errors
     /// When it cannot be read.
     pub(crate) fn own() -> Result<Binary, Failure> {
-        Binary::of("/proc/self/exe")
-            .map_err(|error| Failure::new(format!("reading the dvs executable: {}", reason(&error))))
+        Binary::of("/proc/self/exe").map_err(|error| {
+            Failure::new(format!("reading the dvs executable: {}", reason(&error)))
+        })
     }
 
     fn of(path: &str) -> io::Result<Binary> {
@@ -176,8 +177,7 @@ fn marked_line(reader: &mut impl Read) -> io::Result<String> {
         reader.read_exact(&mut byte)?;
         noise += 1;
         if noise > MAX_NOISE {
-            let what =
-                "the login prints too much before dvs starts; check the shell's start files";
+            let what = "the login prints too much before dvs starts; check the shell's start files";
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         if byte != [b'\n'] {

@@ -244,7 +244,9 @@ pub(crate) fn leave(force: bool, list: &ListArguments) -> Result<u8, Failure> {
     };
     let running = engine().permanent_nodes()?;
     if running.iter().any(|(_, info)| info.address.is_some()) {
-        return Err(Failure::new(format!("node {name} is running; stop it first: dvs node stop {name}")));
+        return Err(Failure::new(format!(
+            "node {name} is running; stop it first: dvs node stop {name}"
+        )));
     }
     if !force && dvs_cluster::coordinator::is_only_voter(&store) {
         return Err(Failure::new(format!(

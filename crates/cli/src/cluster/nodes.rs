@@ -212,9 +212,7 @@ fn stop(arguments: &NodeStopArguments, drain: Option<&str>) -> Result<u8, Failur
         !folders.live_nodes().iter().any(named)
     });
     if let Some(missing) = missing {
-        return Err(Failure::new(format!(
-            "no node is called {missing}; see: dvs node ls"
-        )));
+        return Err(Failure::new(format!("no node is called {missing}; see: dvs node ls")));
     }
     let wanted = |info: &NodeInfo| arguments.all || arguments.nodes.contains(&info.name);
     let mut stopped = Vec::new();
@@ -273,9 +271,7 @@ pub(super) fn replace(names: Option<&[String]>, force: bool) -> Result<Vec<NodeI
         .iter()
         .find(|wanted| !alive.iter().any(|folder| name(folder) == **wanted))
     {
-        return Err(Failure::new(format!(
-            "no node is called {missing}; see: dvs node ls"
-        )));
+        return Err(Failure::new(format!("no node is called {missing}; see: dvs node ls")));
     }
     // All are asked before the first one ends.
     let mut ending = Vec::new();

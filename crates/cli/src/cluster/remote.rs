@@ -149,7 +149,10 @@ impl Target {
             |mut writer| writer.write_all(&text),
         )?;
         if self.reached(code?)? != 0 || written.is_err() {
-            return Err(Failure::new(format!("--env-file could not be sent to {}", self.destination)));
+            return Err(Failure::new(format!(
+                "--env-file could not be sent to {}",
+                self.destination
+            )));
         }
         Ok(format!("exec 3<{path}; rm -f {path}; "))
     }

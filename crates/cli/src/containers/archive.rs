@@ -42,7 +42,9 @@ pub(super) fn unpack(
         // As old archives mark a folder; the library would make that by its path.
         let has_slash = entry.path_bytes().ends_with(b"/");
         let kind = if has_slash { tar::EntryType::Directory } else { entry.header().entry_type() };
-        let unasked = || Failure::new(format!("the container sent {}, which was not requested", name.display()));
+        let unasked = || {
+            Failure::new(format!("the container sent {}, which was not requested", name.display()))
+        };
         let rest = below(&name, first).ok_or_else(unasked)?;
         // The source itself comes first, and only a folder has more.
         let (path, root) = match (&top, rest.as_os_str().is_empty()) {

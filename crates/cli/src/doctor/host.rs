@@ -140,7 +140,9 @@ fn network(missing: Option<String>, tun: bool) -> Line {
     line(
         "network",
         missing.is_none(),
-        format!("Containers have one localhost across their nodes, and outbound network access{by}."),
+        format!(
+            "Containers have one localhost across their nodes, and outbound network access{by}."
+        ),
         format!(
             "Containers have no outbound network access, and a separate localhost on each node: {}. {fix}.",
             missing.unwrap_or_default()

@@ -232,11 +232,14 @@ fn certificate(seconds_left: u64) -> Line {
     let (verdict, sentence) = match seconds_left.div_ceil(86_400) {
         0 => (
             Verdict::Broken,
-            "The certificate has expired. Correct this host's clock, or join the cluster again.".into(),
+            "The certificate has expired. Correct this host's clock, or join the cluster again."
+                .into(),
         ),
         days @ ..29 => (
             Verdict::Limited,
-            format!("The certificate expires in {days} days, and was not renewed: dvs node rotate."),
+            format!(
+                "The certificate expires in {days} days, and was not renewed: dvs node rotate."
+            ),
         ),
         days => (Verdict::Good, format!("The certificate is valid for {days} days.")),
     };
@@ -249,7 +252,8 @@ fn members(nodes: &[NodeInfo]) -> Vec<Line> {
         let (verdict, sentence) = match &node.warning {
             _ if node.down => (
                 Verdict::Limited,
-                "The node is not reached: run dvs node start on its host, or dvs node add HOST.".to_owned(),
+                "The node is not reached: run dvs node start on its host, or dvs node add HOST."
+                    .to_owned(),
             ),
             Some(warning) => (Verdict::Limited, format!("The node reports: {warning}.")),
             None => (Verdict::Good, "The node answers and reports no problem.".to_owned()),
@@ -263,9 +267,11 @@ fn daemons(reached: &dvs_engine::daemons::Reached) -> Line {
     let count = reached.nodes.len();
     let (verdict, sentence) = match (count, reached.failures.first()) {
         (_, Some(failure)) => (Verdict::Broken, format!("{failure}.")),
-        (0, None) => {
-            (Verdict::Good, "No persistent node is running; `dvs run` starts temporary nodes for each command.".to_owned())
-        }
+        (0, None) => (
+            Verdict::Good,
+            "No persistent node is running; `dvs run` starts temporary nodes for each command."
+                .to_owned(),
+        ),
         (count, None) => (Verdict::Good, format!("Nodes that are running and answer: {count}.")),
     };
     Line { name: "daemons".to_owned(), verdict, sentence }

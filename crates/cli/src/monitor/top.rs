@@ -116,9 +116,8 @@ fn look(meter: &mut Meter) -> Result<View, Failure> {
     let reached = engine().all_nodes();
     if reached.nodes.is_empty() {
         let failure = reached.failures.into_iter().next();
-        return Err(
-            failure.unwrap_or_else(|| Failure::new("no node is running; start one: dvs node start"))
-        );
+        return Err(failure
+            .unwrap_or_else(|| Failure::new("no node is running; start one: dvs node start")));
     }
     let nodes = nodes::with_other_hosts(&reached.nodes);
     let (mut found, mut usage, mut processes) = (Vec::new(), Vec::new(), Vec::new());

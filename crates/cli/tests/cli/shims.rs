@@ -72,7 +72,10 @@ fn the_next_daemon_manages_a_followed_container() {
     cluster.sleeps_on_n2("new");
     assert!(cluster.good(&["stats", "--no-stream"]).contains("new"));
     cluster.0.run(&["--name", "new", "--", "true"]).complains(125, &["new", "already"]);
-    cluster.0.output(&["node", "stop", "n2"]).complains(125, &["containers of other nodes (1)", "--force"]);
+    cluster
+        .0
+        .output(&["node", "stop", "n2"])
+        .complains(125, &["containers of other nodes (1)", "--force"]);
     copies.stdin.take().unwrap().write_all(b"through\n").unwrap();
     let copied = wait(copies);
     assert_eq!((copied.code, copied.out.as_str()), (5, "through\n"));

@@ -236,7 +236,9 @@ pub fn resolve(word: &str, default_port: u16) -> Result<SocketAddr, Failure> {
     let with_port =
         if word.contains(':') { word.to_owned() } else { format!("{word}:{default_port}") };
     let wrong = |why: String| {
-        Failure::new(format!("{word:?} is not a valid address: {why}; give IP:PORT, such as 10.0.0.1:7117"))
+        Failure::new(format!(
+            "{word:?} is not a valid address: {why}; give IP:PORT, such as 10.0.0.1:7117"
+        ))
     };
     let found =
         with_port.to_socket_addrs().map_err(|error| wrong(dvs_api::error::reason(&error)))?;

@@ -344,9 +344,8 @@ impl Host {
     /// Sends a signal to a container's first program; SIGKILL ends all of it.
     pub(crate) fn kill_container(&self, name: &str, signal: i32) -> Result<(), Error> {
         if !(1..=64).contains(&signal) {
-            return Err(
-                ErrorKind::InvalidInput.error(format!("{signal} is not a signal; give a number from 1 to 64"))
-            );
+            return Err(ErrorKind::InvalidInput
+                .error(format!("{signal} is not a signal; give a number from 1 to 64")));
         }
         // Who would send it is frozen, too.
         if signal != libc::SIGKILL && self.home(name).is_ok_and(|home| home.is_frozen()) {
@@ -358,8 +357,9 @@ impl Host {
         let id = self.detached().get(name).map(|entry| entry.id());
         match self.find(name)? {
             Found::Detached(entry) if entry.phase() == Phase::Exited => {
-                return Err(ErrorKind::Conflict
-                    .error(format!("container {name} is not running; start it: dvs start {name}")));
+                return Err(ErrorKind::Conflict.error(format!(
+                    "container {name} is not running; start it: dvs start {name}"
+                )));
             }
             Found::Detached(entry) if signal == libc::SIGKILL => self.end_by_force(name, &entry)?,
             Found::Detached(entry) => {
@@ -515,8 +515,9 @@ impl Host {
             Some(name) => {
                 self.find(name)?;
                 vec![self.home(name).map_err(|_| {
-                    ErrorKind::Conflict
-                        .error(format!("container {name} is not running; start it: dvs start {name}"))
+                    ErrorKind::Conflict.error(format!(
+                        "container {name} is not running; start it: dvs start {name}"
+                    ))
                 })?]
             }
             None => self.running(),

@@ -354,7 +354,7 @@ impl Registry {
         let mut entries = self.lock();
         if entries.len() >= MAX_DETACHED {
             return Err(Failure::new(format!(
-                "{MAX_DETACHED} detached containers are kept, which is the limit; remove some: dvs dc prune"
+                "this node has {MAX_DETACHED} detached containers, which is the limit; remove some: dvs container prune"
             )));
         }
         let folder = self.folder.join(format!("{:016x}", fresh_number(0x6b65_7074)));

@@ -204,8 +204,9 @@ impl Entry {
             })?;
             frozen = Instant::now().checked_sub(elapsed).unwrap_or(frozen);
         }
-        let late =
-            || Failure::new(format!("container {} has not exited; see: dvs ls", self.name())).into();
+        let late = || {
+            Failure::new(format!("container {} has not exited; see: dvs ls", self.name())).into()
+        };
         self.wait_ended(asked, END_TIMEOUT).then_some(frozen).ok_or_else(late)
     }
 

@@ -165,7 +165,9 @@ impl Host {
             crate::shim::replicas::kill_self();
         }
         if self.may_stop(false).is_ok() && !self.renewing.swap(true, Ordering::SeqCst) {
-            log::warn!("another node has declared this one lost: it restarts with a new incarnation");
+            log::warn!(
+                "another node has declared this one lost: it restarts with a new incarnation"
+            );
             self.stop();
         }
     }
@@ -650,8 +652,10 @@ impl Host {
                 .error(format!("container {name} is being created; try again in a moment"))),
             None if self.detached.get(name).is_some() => Err(ErrorKind::Conflict
                 .error(format!("container {name} is not running; start it: dvs start {name}"))),
-            None => Err(ErrorKind::NotFound
-                .error(format!("no container is called {name}; see: dvs ls"))),
+            None => {
+                Err(ErrorKind::NotFound
+                    .error(format!("no container is called {name}; see: dvs ls")))
+            }
         }
     }
 

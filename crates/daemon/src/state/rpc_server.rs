@@ -238,7 +238,9 @@ impl Host {
                 drop(parts);
                 part.end();
                 lock(&self.parts).remove(&id);
-                Answer::Failed(format!("container {id:x} was stopped while it was being set up on this node"))
+                Answer::Failed(format!(
+                    "container {id:x} was stopped while it was being set up on this node"
+                ))
             }
             Err(failure) => {
                 parts.remove(&id);

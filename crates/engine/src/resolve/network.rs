@@ -32,16 +32,16 @@ pub(super) fn apply(
                 options.networks.push(name.clone());
             }
             Network::None | Network::Host if spec.networks.len() > 1 => {
-                return Err(Failure::new("--network: none and host cannot be combined with another network"));
+                return Err(Failure::new(
+                    "--network: none and host cannot be combined with another network",
+                ));
             }
             _ => {}
         }
     }
     spec.network_aliases.iter().try_for_each(|alias| names::check("host", alias))?;
     if options.networks.is_empty() && !spec.network_aliases.is_empty() {
-        return Err(Failure::new(
-            "--network-alias needs a named network; add --network NAME",
-        ));
+        return Err(Failure::new("--network-alias needs a named network; add --network NAME"));
     }
     options.aliases.clone_from(&spec.network_aliases);
     options.network_needed = !spec.networks.is_empty() || !options.ports.is_empty();

@@ -35,7 +35,7 @@ pub(super) async fn create_service(
         let known = engine.first_daemon()?.services()?;
         if known.revision == 0 {
             return Err(Kind::Unavailable
-                .problem("the cluster has no leader in reach; see: dvs cluster status"));
+                .problem("the cluster has no reachable leader; see: dvs cluster status"));
         }
         if let Some(name) = workload.name.as_ref().filter(|name| known.get(name).is_ok()) {
             return Err(Kind::Conflict
