@@ -82,10 +82,12 @@ touch "$shared/read"
 prints 0 dvs wait reader
 prints typed dvs logs reader
 
-echo '== a detach reports input that could not be delivered'
+echo '== attach reports input that it could not deliver'
 start deaf --nodes 1 -i -- sh -c 'exec <&-; touch closed; exec sleep 1000'
 eventually test -e "$shared/closed"
 says 125 'input has not reached' sh -c 'printf "typed\n\020\021" | dvs attach deaf'
+# The writer ends only after attach has read more than a pipe holds.
+says 137 'input has not reached' sh -c '{ head -c 500000 /dev/zero; dvs kill deaf >/dev/null; } | dvs attach deaf'
 
 echo '== input that is typed during a move arrives'
 dvs node resume n2 >/dev/null

@@ -117,5 +117,5 @@ pub(crate) fn follow(
         }
     };
     drop(raw);
-    typing.iter().try_for_each(Typing::check).map(|()| code)
+    typing.iter().try_for_each(|typing| typing.check(code)).map(|()| code)
 }

@@ -8,7 +8,7 @@ use dvs_sys::poll::EventFd;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex};
 
 /// Input is no longer read while so many bytes wait for a program that does not take any.
@@ -29,6 +29,8 @@ struct Shared {
     /// Signalled by the keys, and when input cannot be delivered.
     ended: EventFd,
     has_lost_input: AtomicBool,
+    /// The bytes that the last flush has left. A blocked write holds `target`.
+    undelivered: AtomicUsize,
 }
 
 impl Shared {
@@ -36,6 +38,7 @@ impl Shared {
     fn flush(&self, target: &mut Target) -> io::Result<()> {
         while !target.unsent.is_empty() && !target.is_broken {
             let Some(file) = &target.file else {
+                self.undelivered.store(target.unsent.len(), SeqCst);
                 self.has_lost_input.store(true, SeqCst);
                 return Ok(self.ended.signal()?);
             };
@@ -46,6 +49,7 @@ impl Shared {
                 written => drop(written.map(|()| target.unsent.drain(..length))?),
             }
         }
+        self.undelivered.store(target.unsent.len(), SeqCst);
         Ok(())
     }
 
@@ -82,6 +86,7 @@ impl Typing {
                 redirected: Condvar::new(),
                 ended: EventFd::new()?,
                 has_lost_input: AtomicBool::new(false),
+                undelivered: AtomicUsize::new(0),
             });
             let own = Arc::clone(&shared);
             std::thread::Builder::new().name("input".into()).spawn(move || {
@@ -89,8 +94,7 @@ impl Typing {
                     let (passed, found) = keys.feed(piece);
                     own.send(&passed)?;
                     if found {
-                        let is_unsent = !own.target.lock().unwrap().unsent.is_empty();
-                        own.has_lost_input.fetch_or(is_unsent, SeqCst);
+                        own.has_lost_input.fetch_or(own.undelivered.load(SeqCst) > 0, SeqCst);
                         own.ended.signal()?;
                     }
                     Ok(!found)
@@ -118,12 +122,18 @@ impl Typing {
         spawned.map(drop).map_err(|error| Failure::new(format!("copying input: {error}")))
     }
 
-    /// Fails if input has not reached the program because of a move, or of a detach during one.
-    pub(crate) fn check(&self) -> Result<(), Failure> {
+    /// Fails if input has not reached the program because of a move, or of a detach during one. Warns if the program
+    /// was killed before, as by a checkpoint.
+    pub(crate) fn check(&self, code: u8) -> Result<(), Failure> {
+        let bytes = self.0.undelivered.load(SeqCst);
+        let message = format!("the end of the input has not reached the container ({bytes} B)");
         if self.0.has_lost_input.load(SeqCst) {
-            return Err(Failure::new(
-                "the last input has not reached the container, whose home has moved or whose input is closed; find it with dvs ls, and attach on that host",
-            ));
+            return Err(Failure::new(format!(
+                "{message}, which was moving or had closed its input; attach again on its home's host (see: dvs ls)"
+            )));
+        }
+        if bytes > 0 && code == dvs_api::error::EXIT_KILLED {
+            print_warning(&format!("{message}, which had stopped"));
         }
         Ok(())
     }
