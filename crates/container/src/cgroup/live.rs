@@ -5,7 +5,7 @@ use crate::spec::Limits;
 use dvs_sys::mount::parse_mountinfo;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often a folder that is still in use is tried again before it counts as left over: processes
 /// leave their cgroup a moment after their parent has seen them die.
@@ -205,6 +205,8 @@ pub fn sweep() {
     let read = |path: &str| dvs_sys::text::read(path).unwrap_or_default();
     let mounts = parse_mountinfo(&read("/proc/self/mountinfo"));
     let all = Limits { milli_cpus: Some(1), memory: Some(1), pids: Some(1) };
+    // A keeper in another pid namespace looks dead, and its folders stay busy.
+    let deadline = Instant::now() + REMOVE_PAUSE * REMOVE_TRIES;
     for folder in plan(&mounts, &read("/proc/self/cgroup"), "x", &all) {
         let Some(parent) = folder.path.parent().filter(|parent| parent.ends_with(PARENT)) else {
             continue;
@@ -219,8 +221,10 @@ pub fn sweep() {
                 pid.parse::<u32>().is_ok()
                     && program.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             });
-            if gone {
+            if gone && Instant::now() < deadline {
                 let _ = remove(&[entry.path().display().to_string()]);
+            } else if gone {
+                let _ = std::fs::remove_dir(entry.path());
             }
         }
         let _ = std::fs::remove_dir(parent);
