@@ -207,7 +207,7 @@ pub fn check_node_count(wanted: u16, running: usize) -> Result<(), Error> {
     match usize::from(wanted).saturating_sub(running) {
         0 => Ok(()),
         missing => Err(ErrorKind::Conflict.error(format!(
-            "{wanted} nodes were requested, with only {running} running; start more: dvs node start --count {missing}"
+            "{wanted} nodes were requested, with only {running} running; start more: dvs node start --count {missing}, or in a cluster of hosts: dvs node add HOST"
         ))),
     }
 }

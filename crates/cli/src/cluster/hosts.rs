@@ -129,6 +129,7 @@ pub(crate) fn token(arguments: &NodeTokenArguments) -> Result<u8, Failure> {
 /// # Errors
 /// When the cluster does not let this host in, or it has a place already.
 pub(crate) fn join(arguments: &NodeJoinArguments) -> Result<u8, Failure> {
+    super::nodes::check_state_folder();
     let folders = Folders::of_process();
     folders.clean_stale();
     check_machine()?;
@@ -250,7 +251,7 @@ pub(crate) fn leave(force: bool, list: &ListArguments) -> Result<u8, Failure> {
     }
     if !force && dvs_cluster::coordinator::is_only_voter(&store) {
         return Err(Failure::new(format!(
-            "{name} is the only voter and holds the cluster's authority; start it and remove it on another member (dvs node rm {name}), or add --force to dissolve the cluster"
+            "{name} is the only voter and holds the cluster's authority; add --force to dissolve the cluster, or to keep it, start the node and run on another member: dvs node rm {name}"
         )));
     }
     store.forget()?;

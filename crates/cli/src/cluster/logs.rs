@@ -45,10 +45,12 @@ pub(super) fn logs(arguments: &LogsArguments) -> Result<u8, Failure> {
     };
     let path = folder.join(LOG_FILE);
     let mut file = File::open(&path).map_err(|_| {
-        Failure::new(format!(
-            "node {} has no log: it does not run, or its logging is off; see dvs node ls, or: DVS_LOG=info dvs node restart --all",
-            Daemon::Local(folder.clone()).name()
-        ))
+        let name = Daemon::Local(folder.clone()).name();
+        Failure::new(if folder.exists() {
+            format!("node {name} has no log; turn it on: DVS_LOG=info dvs node restart --all")
+        } else {
+            format!("no running node is called {name}; see: dvs node ls")
+        })
     })?;
     let mut text = std::fs::read(folder.join(OLDER)).unwrap_or_default();
     file.read_to_end(&mut text).map_err(of_file(&path))?;

@@ -185,7 +185,18 @@ fn link(link: &LinkInfo) -> serde_json::Value {
     })
 }
 
+/// Warns of a state folder in which a node could not store containers.
+pub(super) fn check_state_folder() {
+    let state = Folders::of_process().state;
+    if state.exists()
+        && let Err(failure) = dvs_store::folders::private_folder(&state)
+    {
+        print_warning(&format!("detached containers cannot start on this host: {failure}"));
+    }
+}
+
 fn start(arguments: &NodeStartArguments) -> Result<u8, Failure> {
+    check_state_folder();
     let folders = Folders::of_process();
     folders.clean_stale();
     check_machine()?;

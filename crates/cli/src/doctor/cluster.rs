@@ -48,7 +48,7 @@ pub(super) fn look(own: Vec<Line>) -> Result<Vec<Line>, Failure> {
         consensus(&status),
         links(&client, &status),
         versions(&client, &status),
-        copies(),
+        copies(&status),
     ]
     .concat())
 }
@@ -90,7 +90,7 @@ fn hosts(own: Vec<Line>) -> Vec<Line> {
     let (count, mut problems) = (reports.len(), Vec::<(Line, Vec<String>)>::new());
     for (node, report) in reports {
         let lines = report.unwrap_or_else(|failure| {
-            let fix = format!("Start it there (dvs node start), or see: dvs node logs {node}");
+            let fix = "On that host, see dvs node logs, and run: dvs node start";
             vec![line("host", Verdict::Broken, format!("It does not answer: {failure}. {fix}."))]
         });
         // Each host's lines about the other nodes would repeat these.
@@ -143,7 +143,8 @@ fn links(client: &Client, status: &Status) -> Vec<Line> {
         return vec![line("links", Verdict::Limited, sentence)];
     };
     let problem = |[one, other]: [String; 2]| {
-        let fix = "Allow TCP both ways between their addresses and ports in dvs node ls";
+        let fix =
+            "If both hosts are up, allow TCP both ways between their addresses in dvs node ls";
         line(
             "links",
             Verdict::Broken,
@@ -182,7 +183,10 @@ fn versions(client: &Client, status: &Status) -> Vec<Line> {
     lines
 }
 
-fn copies() -> Vec<Line> {
+fn copies(status: &Status) -> Vec<Line> {
+    if status.log.is_none() {
+        return vec![line("copies", Verdict::Limited, "Their state is unknown without a leader.")];
+    }
     let overview = Overview::collect(engine(), |catalog| catalog.existing().collect());
     let problem = |placement: &Placement| {
         let copies = overview.copies(placement);

@@ -112,7 +112,7 @@ fn text(lines: &[Line], [good, bad]: [&str; 2], colours: bool) -> String {
     let count = |verdict| lines.iter().filter(|line| line.verdict == verdict).count();
     text.push_str(&match (count(Verdict::Broken), count(Verdict::Limited)) {
         (0, 0) => format!("{good}.\n"),
-        (0, limited) => format!("{good}; {limited} things are limited (--).\n"),
+        (0, limited) => format!("{good}; {limited} with limitations (--).\n"),
         (broken, _) => format!("{bad}: {broken} to fix (!!).\n"),
     });
     text
@@ -312,7 +312,7 @@ mod tests {
                 .ends_with("Containers can run here.\n")
         );
         let limited = text(&[line(Verdict::Good), line(Verdict::Limited)], HOST_SUMMARY, false);
-        assert!(limited.ends_with("1 things are limited (--).\n"), "{limited}");
+        assert!(limited.ends_with("1 with limitations (--).\n"), "{limited}");
         let broken = text(&[line(Verdict::Broken)], HOST_SUMMARY, true);
         assert!(broken.contains("\x1b[31;1m!!") && broken.contains("cannot run"), "{broken}");
     }
