@@ -228,8 +228,12 @@ impl Dialer {
     fn start(self: &Arc<Self>, shared: &Arc<Shared>, lane: Lane) {
         let dialer = Arc::clone(self);
         let run = move |shared: &Arc<Shared>| {
-            dialer.run(shared, lane);
+            let was_suspended = dialer.run(shared, lane);
             dialer.stop(lane);
+            // A resume since then has counted on this dialer.
+            if was_suspended {
+                dialer.peer.redial(shared);
+            }
         };
         if let Err(error) = shared.try_spawn("dvk-dial", run) {
             shared.refuse_connection(format!("thread dvk-dial: {error}"));
@@ -242,17 +246,18 @@ impl Dialer {
         self.peer.stop_dialing(lane);
     }
 
-    fn run(&self, shared: &Arc<Shared>, lane: Lane) {
+    /// Returns whether a suspension has ended it.
+    fn run(&self, shared: &Arc<Shared>, lane: Lane) -> bool {
         loop {
             // In this order: a session that begins in between has not ended.
             let had_session = self.had_session.load(Ordering::SeqCst);
             let has_session = self.note_session();
             if had_session && !has_session || self.peer.is_suspended() {
-                return;
+                return has_session;
             }
             let over = !has_session && Instant::now() >= self.until;
             if over || shared.is_closed() || self.failure.lock().unwrap().is_some() {
-                return;
+                return false;
             }
             // The peer's own connection serves as well as ours.
             if self.peer.is_open(lane) {
@@ -267,7 +272,7 @@ impl Dialer {
                     || (has_session && matches!(error, ConnectError::Tls { .. }));
                 if !passing || (!has_session && Instant::now() >= self.until) {
                     failure.get_or_insert(error);
-                    return;
+                    return false;
                 }
             }
             self.peer.wait_before_redial(shared, self.address.again());

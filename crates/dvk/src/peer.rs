@@ -234,7 +234,7 @@ impl Peer {
     }
 
     /// Starts a dialer for each lane of a resumed session that needs one.
-    fn redial(&self, shared: &Arc<Shared>) {
+    pub(crate) fn redial(&self, shared: &Arc<Shared>) {
         for lane in Lane::ALL {
             let mut state = self.lock();
             if state.link.must_dial(lane)
@@ -525,6 +525,12 @@ impl Peer {
         self.apply(shared, &mut state, outputs, &mut after);
         drop(state);
         self.finish(shared, after);
+        // Another thread may be about to write the goodbye. A flusher could hold the writer for ever.
+        for lane in Lane::ALL {
+            if !self.lanes[lane.index()].flush.lock().unwrap().has_thread {
+                self.write(shared, lane, false);
+            }
+        }
         self.give_up(shared, DownReason::Closed);
         let mut state = self.lock();
         for (_, stream) in state.streams.iter_mut().filter_map(Option::take) {

@@ -393,6 +393,10 @@ impl Link {
     ) -> Result<Received, LinkError> {
         if frame.header.kind == Kind::Goodbye {
             if frame.header.status == Goodbye::Suspend as u8 && self.incarnation().is_some() {
+                // Both ends have suspended at once, and this one has resumed since.
+                if self.must_dial(lane) {
+                    return Err(LinkError::Superseded);
+                }
                 return Ok(Received { frame: None, outputs: self.suspended_by_peer(now) });
             }
             if frame.header.status == Goodbye::Reset as u8 && self.incarnation().is_none() {

@@ -97,6 +97,18 @@ fn a_frame_that_crosses_a_suspension_resumes_the_session() {
     assert!(two.must_dial(Lane::Small));
 }
 
+#[test]
+fn a_crossing_suspension_does_not_undo_a_resume() {
+    let (mut one, mut two) = (link(1, 1, 2), link(2, 1, 1));
+    join(&mut one, &mut two, Lane::Small, 1, 0);
+    join(&mut two, &mut one, Lane::Bulk, 2, 0);
+    assert_eq!([one.suspend().len(), two.suspend().len()], [4, 4]);
+    one.resume(1);
+    let crossed = written(&mut two, Lane::Small, 1).remove(0);
+    assert_eq!(one.received(Lane::Small, 1, crossed, 1), Err(LinkError::Superseded));
+    assert!(one.must_dial(Lane::Small));
+}
+
 fn session() -> (Link, Link) {
     let (mut one, mut two) = (link(1, 1, 2), link(2, 1, 1));
     join(&mut one, &mut two, Lane::Small, 1, 0);
