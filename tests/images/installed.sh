@@ -14,5 +14,5 @@ says 7 '' project/program
 make_base
 start_registry 5000
 upload base base:1
-dvs pull -q localhost:5000/base:1
+prints localhost:5000/base:1 dvs pull -q localhost:5000/base:1
 prints old dvs run --pull never --image localhost:5000/base:1 -- cat /srv/gone
