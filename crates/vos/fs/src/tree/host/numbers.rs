@@ -58,11 +58,14 @@ impl HostTree {
         }
         let is_copied = |it: &Record| match it.region {
             super::places::REGION => it.upper.is_some() || scope.image,
-            _ => scope.shares,
+            region => scope.shares && self.regions[region].root != it.id(),
         };
-        // Each holds a reference, except the root.
-        let mut directories = vec![ROOT];
-        while let Some(directory) = directories.pop() {
+        // A share can be mounted below a directory that is not copied.
+        let roots = (0..self.regions.len()).map(|region| self.regions[region].root);
+        let shares = roots.filter(|it| scope.shares && *it != ROOT);
+        // Each with the references that this walk holds.
+        let mut directories = Vec::from_iter(shares.chain([ROOT]).map(|root| (root, 0)));
+        while let Some((directory, references)) = directories.pop() {
             let names = self.record(directory).and_then(|it| self.names(&it));
             for (name, ..) in names.unwrap_or_default() {
                 let Some(found) = self.lookup(directory, &name).ok().and_then(|it| it.found) else {
@@ -70,14 +73,18 @@ impl HostTree {
                 };
                 let inode = found.attributes.inode;
                 if self.record(inode).is_ok_and(|it| it.is_directory() && is_copied(&it)) {
-                    directories.push(inode);
+                    directories.push((inode, 1));
                 } else {
                     self.forget(inode, 1);
                 }
             }
-            self.forget(directory, u64::from(directory != ROOT));
+            self.forget(directory, references);
         }
-        !self.table().lacks_places
+        let mut table = self.table();
+        let is_complete = !table.lacks_places;
+        // A later copy may include the shares.
+        table.lacks_places |= !scope.shares;
+        is_complete
     }
 
     /// Implements [`Tree::inode_numbers`].

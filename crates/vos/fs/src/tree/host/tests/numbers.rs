@@ -10,7 +10,7 @@ fn persistent(folder: &Folder) -> TreeConfig {
     TreeConfig { kept: true, ..configuration(folder, image, Vec::new(), own_ids()) }
 }
 
-/// Looks a name in the root up, and forgets it as a kernel does.
+/// Looks a file up, and forgets it as a kernel does.
 fn number(tree: &HostTree, name: &str) -> u64 {
     let inode = at(tree, name).expect("a file").attributes.inode;
     tree.forget(inode, 1);
@@ -48,6 +48,21 @@ fn special_files_and_remaining_links_keep_their_numbers() {
     unlink(&tree, "file").expect("removed");
     let restored = restore(tree, &folder, &aside);
     assert_eq!(["symlink2", "fifo2", "file2"].map(|name| number(&restored, name)), before);
+}
+
+#[test]
+fn a_copy_with_shares_finds_their_remaining_links_after_one_without() {
+    let folder = Folder::new("numbers");
+    let file = folder.file("volume/first", "");
+    std::fs::hard_link(file, folder.at("volume/second")).expect("a link");
+    folder.folder("image/srv/deep");
+    let volume = share(&folder.at("volume"), "/srv/deep/volume", ShareMode::ReadWrite);
+    let tree = open(&folder, vec![volume]);
+    let number = number(&tree, "srv/deep/volume/first");
+    unlink(&tree, "srv/deep/volume/first").expect("removed");
+    assert!(tree.complete_numbers(CopyScope::default()));
+    assert!(tree.complete_numbers(CopyScope { shares: true, image: false }));
+    assert!(tree.inode_numbers().contains(&("/srv/deep/volume/second".into(), number)));
 }
 
 #[test]
