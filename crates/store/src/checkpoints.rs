@@ -317,9 +317,19 @@ impl Opened {
     }
 
     /// What [`store_input`] has added.
-    #[must_use]
-    pub fn input(&self) -> Vec<u8> {
-        read_list(&self.folder, (INPUT, INPUT_VERSION))
+    ///
+    /// # Errors
+    /// The file is unreadable or damaged.
+    pub fn input(&self) -> io::Result<Vec<u8>> {
+        let path = self.folder.join(INPUT);
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            read => read?,
+        };
+        match postcard::from_bytes(&bytes) {
+            Ok((INPUT_VERSION, input)) => Ok(input),
+            _ => Err(io::Error::other(format!("{} is damaged", path.display()))),
+        }
     }
 
     /// Lets the restore go on although [`locked_folders`] have changed.

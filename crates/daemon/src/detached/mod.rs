@@ -98,7 +98,7 @@ struct State {
     /// Its standard input or terminal, for `attach`.
     input: Option<OwnedFd>,
     /// What that pipe held at the end of the last run.
-    unread_input: Vec<u8>,
+    unread_input: input::UnreadInput,
     /// A user asked for its end.
     asked: bool,
     /// See [`Entry::wind_down`].
@@ -457,7 +457,7 @@ impl Entry {
                 program: None,
                 pid: None,
                 input: None,
-                unread_input: Vec::new(),
+                unread_input: input::UnreadInput::default(),
                 asked: false,
                 node_stops: false,
                 visited: false,

@@ -283,9 +283,7 @@ impl Entry {
         let is_terminal = program.terminal.is_some();
         if !is_terminal {
             if open_input {
-                let unread = self.lock().checkpoint.as_ref().map(|it| it.input());
-                let (reader, writer) =
-                    super::input::pipe_with(&unread.unwrap_or_default()).map_err(io)?;
+                let (reader, writer) = self.lock().open_input().map_err(io)?;
                 descriptors.push(reader.into());
                 input = Some(writer.into());
             } else {
