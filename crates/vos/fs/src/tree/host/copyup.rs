@@ -148,7 +148,7 @@ impl HostTree {
             self.note_partner(&key, Some(&lower));
             write(&self.partners).insert(key, lower);
         }
-        self.note_copy(record.region, &key, record.number);
+        self.note_inode_number(record.region, &key, record.number);
         let flags = libc::RENAME_NOREPLACE;
         let name = c_name(&name)?;
         // The upper directory keeps its times: nothing has changed that anybody can see.

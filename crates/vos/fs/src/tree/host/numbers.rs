@@ -126,7 +126,7 @@ impl HostTree {
             if free.remove(number) {
                 let keys = self.table().renumber(&record, *number);
                 // A restarted daemon could not derive these numbers.
-                keys.iter().for_each(|key| self.note_copy(record.region, key, *number));
+                keys.iter().for_each(|key| self.note_inode_number(record.region, key, *number));
             }
             if let Some(old) = times.get(number)
                 && old.modified == now.modified

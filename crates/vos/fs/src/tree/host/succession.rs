@@ -256,8 +256,8 @@ impl HostTree {
         }
     }
 
-    /// A copy of an object is about to get its name.
-    pub(super) fn note_copy(&self, region: usize, key: &Key, number: u64) {
+    /// Journals the inode number of a file that is copied up, or adopted from a checkpoint.
+    pub(super) fn note_inode_number(&self, region: usize, key: &Key, number: u64) {
         if let Some(journal) = self.journal() {
             journal.put(hashed(COPY, key, &[]), &(region, key, number));
         }
