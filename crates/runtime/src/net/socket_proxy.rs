@@ -90,6 +90,12 @@ impl Doors for PartDoors {
         }
     }
 
+    fn descriptors_dropped(&self, socket: u64, errno: i32) {
+        if let Some(personality) = self.personality.get().and_then(Weak::upgrade) {
+            personality.descriptors_dropped(socket, errno);
+        }
+    }
+
     fn connect(&self, from: u16, target: &Target) -> Result<Connected, i32> {
         match target {
             Target::Port { port, client } => {

@@ -229,6 +229,28 @@ impl Personality {
         self.shares_socket();
     }
 
+    /// Reports on the receiver's standard error that a datagram lacks its descriptors. Only the kernel could set
+    /// `MSG_CTRUNC`.
+    pub fn descriptors_dropped(&self, socket: u64, errno: i32) {
+        let link = format!("socket:[{socket}]");
+        let has_socket = |process: &u32| {
+            let entries = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten();
+            entries
+                .flatten()
+                .any(|it| std::fs::read_link(it.path()).is_ok_and(|it| it.as_os_str() == &*link))
+        };
+        let receiver = task::descendants(Vec::from_iter(self.process_of(1))).find(has_socket);
+        if let Some(status) = receiver.and_then(|it| TaskStatus::read(it).ok()) {
+            let line = format!(
+                "dvs: {}: a datagram from another node arrives without its descriptors: {}; run with --place home\n",
+                String::from_utf8_lossy(&status.name),
+                std::io::Error::from_raw_os_error(errno)
+            );
+            tell(&status, line);
+        }
+        self.shares_socket();
+    }
+
     /// Connects to a program of another node; `None`: there is none, the kernel knows best.
     fn connect_elsewhere(
         &self,

@@ -104,6 +104,7 @@ pub trait Ground: Send + Sync {
 struct Own {
     /// What tells of its end.
     watch: i32,
+    inode: u64,
     /// As the program wrote it.
     written: Vec<u8>,
     /// How it is reached; empty until it has its name.
@@ -294,6 +295,7 @@ impl Datagrams {
         let number = self.number();
         let own = Own {
             watch,
+            inode: dvs_sys::stat::fstat(socket).map_or(0, |it| it.inode),
             written: written.to_vec(),
             door: Vec::new(),
             hidden: false,

@@ -96,14 +96,15 @@ impl Datagrams {
 
     /// Delivers the next letter to a socket; false: there is none, or it waits.
     fn deliver_next(&self, number: u64) -> bool {
-        let (from, mut waiting, door, early) = {
+        let (from, mut waiting, door, early, inode) = {
             let mut state = self.state();
             let Some(own) = state.own.get_mut(&number) else { return false };
             let Some((from, waiting)) = own.incoming.pop() else { return false };
             let early = !own.reached && own.since.elapsed() < BINDING;
-            (from, waiting, (own.door.clone(), own.hidden), early)
+            (from, waiting, (own.door.clone(), own.hidden), early, own.inode)
         };
-        match self.deliver_one(from, &mut waiting, (&door.0, door.1), early) {
+        self.create_descriptors(from, &mut waiting, inode);
+        match self.deliver_one(from, &waiting, (&door.0, door.1), early) {
             Delivered::Yes => {
                 if let Some(own) = self.state().own.get_mut(&number) {
                     own.reached = true;
@@ -132,13 +133,8 @@ impl Datagrams {
         }
     }
 
-    fn deliver_one(
-        &self,
-        from: u16,
-        waiting: &mut Waiting,
-        door: (&[u8], bool),
-        early: bool,
-    ) -> Delivered {
+    /// Creates a letter's descriptors once. `receiver` is the inode of its socket.
+    fn create_descriptors(&self, from: u16, waiting: &mut Waiting, receiver: u64) {
         let Waiting { letter, made, .. } = waiting;
         if let (Some(parcel), None) = (&letter.descriptors, &made) {
             match self.doors.unpack(from, &parcel.0) {
@@ -148,9 +144,20 @@ impl Datagrams {
                     self.post(from, &Note::Returned(parcel.clone()));
                     // Linux also delivers the bytes when the receiver has no free descriptor.
                     *made = Some(Vec::new());
+                    self.doors.descriptors_dropped(receiver, errno);
                 }
             }
         }
+    }
+
+    fn deliver_one(
+        &self,
+        from: u16,
+        waiting: &Waiting,
+        door: (&[u8], bool),
+        early: bool,
+    ) -> Delivered {
+        let Waiting { letter, made, .. } = waiting;
         let descriptors: Vec<_> = made.iter().flatten().map(AsFd::as_fd).collect();
         let say = |by: Origin<'_>| {
             let message = socket_pair(SocketKind::Datagram).and_then(|(write, read)| {

@@ -40,9 +40,9 @@ impl StreamTransport for Channel {
 /// So many descriptors in one message cannot be unpacked.
 const TOO_MANY: usize = 3;
 
-/// Descriptors on their way, each message's at its number.
+/// Descriptors on their way, each message's at its number, and the reports of dropped ones.
 #[derive(Default)]
-struct Packed(Mutex<Vec<Vec<OwnedFd>>>);
+struct Packed(Mutex<Vec<Vec<OwnedFd>>>, Mutex<Vec<(u64, i32)>>);
 
 impl Doors for Packed {
     fn connect(&self, _: u16, _: &Target) -> Result<Connected, i32> {
@@ -64,6 +64,10 @@ impl Doors for Packed {
     fn returned(&self, _: u16, _: &[u8]) {}
 
     fn descriptors_refused(&self, _: u32, _: &str) {}
+
+    fn descriptors_dropped(&self, socket: u64, errno: i32) {
+        self.1.lock().unwrap().push((socket, errno));
+    }
 }
 
 /// Names of one node: a socket that another one has at a path is found at the path of the same file name here.
@@ -142,6 +146,7 @@ impl Ground for Folder {
 struct World {
     nodes: Nodes,
     grounds: Vec<Arc<Folder>>,
+    packed: Arc<Packed>,
     folder: tempfile::TempDir,
 }
 
@@ -173,7 +178,7 @@ impl World {
                 }
             });
         }
-        World { nodes, grounds, folder }
+        World { nodes, grounds, packed, folder }
     }
 
     fn node(&self, node: usize) -> Arc<Datagrams> {
@@ -241,7 +246,7 @@ fn who_has_no_name_can_send_and_descriptors_come_along() {
 }
 
 #[test]
-fn the_bytes_arrive_if_their_descriptors_cannot_be_created() {
+fn descriptors_that_cannot_be_created_are_reported_and_the_bytes_arrive() {
     let world = World::new();
     let (server, client) = (world.bind(1, "server"), UnixDatagram::unbound().unwrap());
     client.connect(world.path(2, "server")).unwrap();
@@ -249,6 +254,8 @@ fn the_bytes_arrive_if_their_descriptors_cannot_be_created() {
     assert!(dvs_sys::descriptor::wait_readable(server.as_fd(), Some(60_000)).unwrap());
     let message = datagram::receive(&server, &mut [0; 9], false).unwrap();
     assert_eq!((message.length, message.descriptors.len()), (4, 0));
+    let inode = dvs_sys::stat::fstat(&server).unwrap().inode;
+    assert_eq!(*world.packed.1.lock().unwrap(), [(inode, libc::EMFILE)]);
 }
 
 #[test]
@@ -478,6 +485,7 @@ fn sockets_stand_ins_and_requests_are_bounded() {
     assert_eq!(ask(Ask::Bound(0, name("c"))), libc::ENOBUFS);
     let others = (0..MAX_SOCKETS as u64).map(|number| {
         let own = Own {
+            inode: 0,
             watch: -1,
             written: Vec::new(),
             door: Vec::new(),

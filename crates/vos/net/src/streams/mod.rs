@@ -92,6 +92,8 @@ pub trait Doors: Send + Sync {
     /// A program (its pid outside) passed a descriptor that cannot leave its node: its connection is ended, or
     /// the datagram is lost.
     fn descriptors_refused(&self, program: u32, why: &str);
+    /// A datagram is about to reach the socket with this inode without its descriptors, which `errno` has prevented.
+    fn descriptors_dropped(&self, _socket: u64, _errno: i32) {}
 }
 
 /// A connection to a program.
