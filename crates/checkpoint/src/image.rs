@@ -115,6 +115,14 @@ pub struct Image {
 }
 
 impl Image {
+    /// The status flags of the external file with this index.
+    #[must_use]
+    pub fn external_flags(&self, index: usize) -> Option<i32> {
+        let is_wanted =
+            |file: &&OpenFile| matches!(file.kind, FileKind::External(it) if it == index);
+        self.files.iter().find(is_wanted).map(|file| file.flags)
+    }
+
     /// Encodes the image with its version and a checksum.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

@@ -53,6 +53,7 @@ pub use dump::{
 pub use error::{Error, Result};
 pub use exec_call::ExecCall;
 pub use extension::Extension;
+pub use file_ids::is_flag_check;
 pub use image::{Image, Record};
 pub use page_log::PageLog;
 pub use pause::Pause;

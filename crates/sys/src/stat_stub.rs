@@ -3,12 +3,21 @@
 //!
 //! It translates the device and inode numbers in the result through a hash table. Like the instruction, it changes only
 //! `rax`, `rcx` and `r11`, and uses no stack. Any other system call is made by the original instruction.
+//!
+//! While [`SHARES_FILES`] is set, a call that reads or sets `O_NONBLOCK` is preceded by a *flag check*: a `getppid` with
+//! the same arguments, which the supervisor traps. The stub repeats it after `EINTR`, so the program never sees that.
 
 use crate::clock_stubs::AREA;
 
 /// The calls whose result is corrected.
 pub const CALLS: [i64; 5] =
     [libc::SYS_stat, libc::SYS_fstat, libc::SYS_lstat, libc::SYS_newfstatat, libc::SYS_statx];
+/// The calls that can be preceded by a flag check.
+pub const FLAG_CALLS: [i64; 2] = [libc::SYS_fcntl, libc::SYS_ioctl];
+/// The offset in [`code`] from which it only makes flag checks, and reads no table.
+pub const FLAG_CHECKS: u64 = 0x80;
+/// A 32-bit word that enables the flag checks.
+pub const SHARES_FILES: u64 = TABLE + 24;
 /// The address of [`translation`].
 pub const TRANSLATION: u64 = AREA.start + 0x100;
 /// Holds three words: the table's address, its number of buckets, and its length in bytes.
@@ -89,6 +98,16 @@ std::arch::global_asm!(
     "mov [r11 + \\changed + 8], esi",
     "4:",
     ".endm",
+    ".macro dvs_check_flags call",
+    "mov ecx, [{shares_files}]",
+    "jrcxz 33f",
+    "32: mov eax, {getppid}",
+    "syscall",
+    "lea ecx, [rax + {eintr}]",
+    "jrcxz 32b",
+    "mov eax, \\call",
+    "33: jmp qword ptr [rip + 9f]",
+    ".endm",
     ".pushsection .rodata.dvs_stat_stub, \"a\"",
     ".globl dvs_stat_translation",
     ".hidden dvs_stat_translation",
@@ -130,6 +149,10 @@ std::arch::global_asm!(
     "jrcxz 3f",
     "lea ecx, [rax - {statx}]",
     "jrcxz 4f",
+    "lea ecx, [rax - {fcntl}]",
+    "jrcxz 7f",
+    "lea ecx, [rax - {ioctl}]",
+    "jrcxz 8f",
     "jmp qword ptr [rip + 9f]",
     "4: syscall",
     "mov r11, r8",
@@ -148,6 +171,17 @@ std::arch::global_asm!(
     "5: lea eax, [rax + {translation}]",
     "mov rcx, [rip + 9f + 8]",
     "jmp rax",
+    ".org dvs_stat_stub + {flag_checks}, 0xcc",
+    "8: lea ecx, [rsi - {fionbio}]",
+    "jrcxz 82f",
+    "jmp qword ptr [rip + 9f]",
+    "7: lea ecx, [rsi - {getfl}]",
+    "jrcxz 72f",
+    "lea ecx, [rsi - {setfl}]",
+    "jrcxz 72f",
+    "jmp qword ptr [rip + 9f]",
+    "72: dvs_check_flags {fcntl}",
+    "82: dvs_check_flags {ioctl}",
     ".org dvs_stat_stub + {length}, 0xcc",
     "9:",
     ".popsection",
@@ -156,6 +190,15 @@ std::arch::global_asm!(
     lstat = const libc::SYS_lstat,
     newfstatat = const libc::SYS_newfstatat,
     statx = const libc::SYS_statx,
+    fcntl = const libc::SYS_fcntl,
+    ioctl = const libc::SYS_ioctl,
+    getppid = const libc::SYS_getppid,
+    getfl = const libc::F_GETFL,
+    setfl = const libc::F_SETFL,
+    fionbio = const libc::FIONBIO,
+    eintr = const libc::EINTR,
+    flag_checks = const FLAG_CHECKS,
+    shares_files = const SHARES_FILES,
     table = const TABLE,
     entry_length = const ENTRY_LENGTH,
     hash_factor = const HASH_FACTOR,

@@ -9,6 +9,7 @@ mod stubs;
 mod table;
 
 pub(crate) use search::Search;
+pub use stubs::is_flag_check;
 pub(crate) use stubs::{StatCalls, is_inside_stub};
 
 use crate::Archive;
@@ -156,12 +157,17 @@ impl Translation {
 
     /// Redirects the `stat` calls of a tree that has all its mappings.
     pub(crate) fn install(&mut self, tracees: &[&Tracee], image: &mut Image) -> Result<()> {
+        let shares_files =
+            image.supplements.iter().any(|it| matches!(it, Supplement::SharedExternal(_)));
         for supplement in &image.supplements {
             let Supplement::StatCalls(index, calls) = supplement else { continue };
             let both = tracees.get(*index).zip(image.processes.get_mut(*index));
             let (tracee, Process { threads, .. }) =
                 both.ok_or_else(|| failed("the process image is inconsistent"))?;
             self.former.push((*index, calls.restore(tracee, threads)?));
+            if shares_files {
+                tracee.write(dvs_sys::stat_stub::SHARES_FILES, &[1])?;
+            }
         }
         self.write_tables(tracees)
     }

@@ -1,8 +1,8 @@
-//! Finds the places in machine code that make a system call of the `stat` family.
+//! Finds the places in machine code that make a system call of the `stat` family, `fcntl` or `ioctl`.
 //!
 //! A search starts at an instruction that may load the call's number, and follows the code to a `syscall`.
 
-use dvs_sys::stat_stub::CALLS;
+use dvs_sys::stat_stub::{CALLS, FLAG_CALLS};
 use iced_x86::{Code, Decoder, DecoderOptions, FlowControl, Instruction};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -73,7 +73,10 @@ impl Text<'_> {
     fn loads_number(&self, at: usize) -> bool {
         match &self.bytes[at..] {
             // mov eax, number
-            [0xb8, a, b, 0, 0, ..] => CALLS.contains(&u16::from_le_bytes([*a, *b]).into()),
+            [0xb8, a, b, 0, 0, ..] => {
+                let number = u16::from_le_bytes([*a, *b]).into();
+                CALLS.contains(&number) || FLAG_CALLS.contains(&number)
+            }
             rest => WRAPPERS.iter().chain([&GO_WRAPPER]).any(|it| rest.starts_with(it)),
         }
     }

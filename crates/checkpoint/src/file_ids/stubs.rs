@@ -1,4 +1,4 @@
-//! Replaces one instruction before each `stat` call of a process with a jump to a [stub](dvs_sys::stat_stub).
+//! Replaces one instruction before each `stat`, `fcntl` and `ioctl` of a process with a jump to a [stub](dvs_sys::stat_stub).
 //!
 //! A later restore finds the stubs as ordinary memory, and only rewrites their table.
 
@@ -10,7 +10,7 @@ use crate::image::{Space, Thread};
 use crate::proc::{self, Area};
 use crate::tracee::{self, Tracee, is_restarting, syscall};
 use crate::{Sandbox, vdso};
-use dvs_sys::stat_stub::{self, CALLS, TABLE, TRANSLATION};
+use dvs_sys::stat_stub::{self, CALLS, FLAG_CHECKS, TABLE, TRANSLATION};
 use dvs_sys::{ptrace, task};
 use serde::{Deserialize, Serialize};
 
@@ -89,11 +89,22 @@ pub(super) fn write_table(tracee: &Tracee, table: &Table) -> Result<()> {
 
 /// Whether a thread at this address may hold a result that its stub has not corrected yet.
 pub(crate) fn is_inside_stub(process: u32, address: u64) -> bool {
-    let (mut mark, mut instruction) = ([0; MARK.len()], [0; 2]);
-    task::read_memory(process, (address | (SLOT - 1)) - 7, &mut mark).is_ok()
-        && mark == MARK
+    let mut instruction = [0; 2];
+    address % SLOT < REACH as u64 + FLAG_CHECKS
+        && is_in_slot(process, address)
         && task::read_memory(process, address, &mut instruction).is_ok()
         && instruction != tracee::SYSCALL_INSTRUCTION
+}
+
+/// Whether a `getppid` at this address is a stub's [flag check](stat_stub).
+#[must_use]
+pub fn is_flag_check(thread: u32, address: u64) -> bool {
+    address % SLOT >= REACH as u64 + FLAG_CHECKS && is_in_slot(thread, address)
+}
+
+fn is_in_slot(process: u32, address: u64) -> bool {
+    let mut mark = [0; MARK.len()];
+    task::read_memory(process, (address | (SLOT - 1)) - 7, &mut mark).is_ok() && mark == MARK
 }
 
 fn redirect(tracee: &Tracee, sites: &[Site], threads: &mut [Thread]) -> Result<()> {

@@ -1,5 +1,6 @@
 //! Leads from a stand-in back to the real descriptor, for a program that migrates to its origin.
 
+use crate::Carried;
 use crate::Carrier;
 use crate::classify::{FOREIGN_INODE, access, inode_number};
 use crate::messages::{DescriptionId, ProgramKey, StreamId};
@@ -19,6 +20,24 @@ pub enum Original {
     Socket(StreamId),
     /// A regular file, or a pipe that is read on demand.
     Description(DescriptionId),
+}
+
+impl Original {
+    /// What the origin keeps for a descriptor that it has exported.
+    #[must_use]
+    pub fn of(carried: &Carried) -> Option<Original> {
+        match *carried {
+            Carried::Output { stream, .. } | Carried::Input { stream, .. } => {
+                stream.map(Original::Pipe)
+            }
+            Carried::Terminal { stream, .. } => Some(Original::Terminal(stream)),
+            Carried::Socket { stream, .. } => Some(Original::Socket(stream)),
+            Carried::Description { description, .. } | Carried::SharedPipe { description, .. } => {
+                Some(Original::Description(description))
+            }
+            _ => None,
+        }
+    }
 }
 
 impl Carrier {
@@ -80,28 +99,49 @@ impl Carrier {
         })
     }
 
+    /// At the origin: a duplicate of the descriptor through which an original is relayed. For a terminal, a FIFO, or a
+    /// pipe before Linux 6.5, that is another open file than the program's.
+    #[must_use]
+    pub fn duplicate(&self, original: Original) -> Option<OwnedFd> {
+        let engine = &self.engine;
+        match original {
+            Original::Pipe(stream) | Original::Terminal(stream) => {
+                engine.locked(|state, _| state.home_descriptor(stream)?.try_clone().ok())
+            }
+            Original::Socket(stream) => {
+                let (sender, answer) = channel();
+                engine.sockets.tell(move |relay| drop(sender.send(relay.real_of(stream))));
+                answer.recv().ok()?
+            }
+            Original::Description(number) => engine.locked(|state, _| {
+                state.home_file_of(number).or_else(|| state.home_pipe_of(number))
+            }),
+        }
+    }
+
+    /// The status flags of [`Carrier::duplicate`]. A regular file is not duplicated, because closing it can block.
+    #[must_use]
+    pub fn status_flags(&self, original: Original) -> Option<i32> {
+        self.file_flags(original)
+            .or_else(|| descriptor::status_flags(self.duplicate(original)?.as_fd()).ok())
+    }
+
+    fn file_flags(&self, original: Original) -> Option<i32> {
+        let Original::Description(number) = original else { return None };
+        self.engine.locked(|state, _| state.home_file_flags(number))
+    }
+
     /// At the origin: a descriptor for an original, with the access mode in `flags`.
     ///
     /// `None` if the original is closed, or is a named FIFO.
     #[must_use]
     pub fn reclaim(&self, original: Original, flags: i32) -> Option<OwnedFd> {
-        let engine = &self.engine;
-        let fd = match original {
-            Original::Pipe(stream) | Original::Terminal(stream) => {
-                engine.locked(|state, _| state.home_descriptor(stream)?.try_clone().ok())?
-            }
-            Original::Socket(stream) => {
-                let (sender, answer) = channel();
-                engine.sockets.tell(move |relay| drop(sender.send(relay.real_of(stream))));
-                return answer.recv().ok()?;
-            }
-            Original::Description(number) => {
-                if let Some(file) = engine.locked(|state, _| state.home_file_of(number)) {
-                    return Some(file);
-                }
-                engine.locked(|state, _| state.home_pipe_of(number))?
-            }
-        };
+        let is_relayed_as_is =
+            matches!(original, Original::Socket(_)) || self.file_flags(original).is_some();
+        let fd = self.duplicate(original)?;
+        if is_relayed_as_is {
+            return Some(fd);
+        }
         // The relay may depend on its own description being non-blocking.
         let is_blocking = descriptor::status_flags(fd.as_fd()).ok()? & libc::O_NONBLOCK == 0;
         let reopened = || pipe::reopen(&fd, access(flags) | libc::O_NONBLOCK | libc::O_NOCTTY).ok();

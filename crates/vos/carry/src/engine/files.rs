@@ -38,6 +38,12 @@ impl State {
         Some(self.home.descriptions.get(&number)?.file.try_clone().ok()?.into())
     }
 
+    /// The status flags of a regular file that is relayed from here.
+    pub(crate) fn home_file_flags(&self, number: DescriptionId) -> Option<i32> {
+        let file = &self.home.descriptions.get(&number)?.file;
+        dvs_sys::descriptor::status_flags(std::os::fd::AsFd::as_fd(file)).ok()
+    }
+
     pub(super) fn home_describe(
         &mut self,
         from: u16,

@@ -4,7 +4,7 @@ use super::Migrations;
 use super::imports::{self, Imports};
 use super::messages::{Departure, FinalState, Opening, Step};
 use super::sandbox::Container;
-use super::shared_flags::SharedFile;
+use super::shared_files::SharedFile;
 use crate::Personality;
 use crate::core::away::{self, Key};
 use crate::core::migration::{Destination, Event, Verdict};
@@ -368,14 +368,15 @@ impl Arrival<'_> {
             }
             (None, Holder::Ghost { placement, .. }) => {
                 self.personality.home_event(home::Event::Returning(*placement, true));
-                let supplied = self.imports.supply(&state.files, Vec::new())?;
+                let supplied = self.imports.supply((&image, &state.files), Vec::new())?;
                 self.restorer.restore(image, supplied)
             }
             (None, Holder::Placeholder { .. }) => {
                 // Earlier releases send no ids.
                 let pid = self.pid;
                 self.orphan = image.orphan().or(Some(Orphan { pid, group: pid, session: 0 }));
-                self.restorer.restore(image, self.imports.supply(&state.files, Vec::new())?)
+                let supplied = self.imports.supply((&image, &state.files), Vec::new())?;
+                self.restorer.restore(image, supplied)
             }
             _ => Err(Error::Failed("the transfer changed its direction".into())),
         }
@@ -406,7 +407,8 @@ impl Arrival<'_> {
             let local = personality.carry.import(key.home, program, departure.carried);
             let local = local
                 .map_err(|errno| dvs_sys::error::SysError::new("relaying a descriptor", errno))?;
-            self.restorer.restore(image, self.imports.supply(&state.files, local)?)?;
+            let supplied = self.imports.supply((&image, &state.files), local)?;
+            self.restorer.restore(image, supplied)?;
             departure
                 .terminal
                 .into_iter()

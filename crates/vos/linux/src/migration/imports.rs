@@ -2,9 +2,10 @@
 
 use super::exports::network_error;
 use super::messages::Exported;
+use super::shared_files::Relay;
 use crate::Personality;
 use dvs_carry::{Local, LocalDescriptor};
-use dvs_checkpoint::{Error, Result, Supplied};
+use dvs_checkpoint::{Error, Image, Result, Supplied};
 use dvs_container::launch::SocketRequest;
 use dvs_net::Move;
 use dvs_net::member::migration::{Port, SocketSettings};
@@ -94,18 +95,27 @@ impl<'a> Imports<'a> {
     /// Makes the replacement for each external file. `local` are the stand-ins of the relayed ones.
     pub(super) fn supply(
         &mut self,
-        files: &[Exported],
+        (image, files): (&Image, &[Exported]),
         mut local: Vec<LocalDescriptor>,
     ) -> Result<Vec<Supplied>> {
         let missing = || Error::Failed("a descriptor was not transferred".into());
         let mut ports = std::mem::take(&mut self.ports);
         let mut connections = self.connections.iter();
-        let mut supply = |file: &Exported| {
+        let mut supply = |(index, file): (usize, &Exported)| {
+            let rejoin = |fd: OwnedFd| {
+                let (relay, flags) = (Relay::of(file, &[]), image.external_flags(index));
+                let shared = relay
+                    .zip(flags)
+                    .and_then(|it| self.personality.rejoin(self.pid, it.0, &fd, it.1));
+                Ok(shared.map_or(Supplied::File(fd), Supplied::Shared))
+            };
             Ok(Supplied::File(match file {
                 Exported::Port(cookie) => ports.remove(cookie).ok_or_else(missing)?,
                 Exported::Listener(passed) => {
                     let taken = self.personality.lending()?.take(self.from, passed);
-                    taken.map_err(|errno| SysError::new("sharing a listener", errno))?
+                    return rejoin(
+                        taken.map_err(|errno| SysError::new("sharing a listener", errno))?,
+                    );
                 }
                 Exported::Unbound(settings) => self.personality.unbound_socket(settings)?,
                 Exported::Connection(connection) | Exported::HalfClosed(connection, _) => {
@@ -124,10 +134,7 @@ impl<'a> Imports<'a> {
                                 .into(),
                         )
                     })?;
-                    match self.personality.migrations.shared_flags.rejoin(self.pid, &fd, *flags) {
-                        Some(shared) => return Ok(Supplied::Shared(shared)),
-                        None => fd,
-                    }
+                    return rejoin(fd);
                 }
                 Exported::Carried(number) => {
                     let at =
@@ -150,7 +157,7 @@ impl<'a> Imports<'a> {
                 }
             }))
         };
-        files.iter().map(&mut supply).collect()
+        files.iter().enumerate().map(&mut supply).collect()
     }
 
     /// Lets the connections' frames through, after the commit.

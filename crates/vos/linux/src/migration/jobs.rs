@@ -87,6 +87,16 @@ impl Personality {
             MigrationRequest::Evacuate { pid, home } => {
                 self.start_job(pid, home, move |this, job| this.evacuate_tree(job, pid, home))
             }
+            MigrationRequest::ReturnForFlags(pid) => {
+                let here = self.config.node;
+                self.start_job(pid, here, move |this, job| {
+                    if this.has_changed_flags(pid) {
+                        this.run_job(job, pid, here, true)
+                    } else {
+                        Ok(())
+                    }
+                })
+            }
             MigrationRequest::Poll(id) => match self.migrations.jobs.lock().unwrap().get(&id) {
                 Some(job) => Arc::clone(job),
                 None => {

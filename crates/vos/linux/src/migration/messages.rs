@@ -47,6 +47,9 @@ pub enum MigrationRequest {
         /// Move its descendants too.
         tree: bool,
     },
+    /// Start returning the tree of this process to the asked node, its origin, if `O_NONBLOCK` has changed there on an
+    /// open file that it shares.
+    ReturnForFlags(u32),
 }
 
 /// Why a migration did not happen.

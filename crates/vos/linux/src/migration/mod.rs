@@ -45,6 +45,7 @@ mod relocation;
 mod resources;
 mod room;
 mod sandbox;
+mod shared_files;
 mod shared_flags;
 mod source;
 mod stored_files;

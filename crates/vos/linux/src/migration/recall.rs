@@ -1,4 +1,5 @@
-//! Brings a moved process back before it uses System V IPC or a message queue, whose objects exist in one kernel.
+//! Brings a moved process back before a trapped call that needs its origin, such as one for System V IPC or a message
+//! queue, whose objects exist in one kernel.
 
 use super::MigrationRequest;
 use crate::Personality;
@@ -46,6 +47,17 @@ impl Personality {
                 this.migrations.note_result(process, Err(STRANDED.into()));
             }
         };
+        self.hold_during_recall(call, process, recall)
+    }
+
+    /// Runs `recall`, which may move the tree of `process`, while a call of that tree waits. False if the caller stays,
+    /// and the call is still to be answered.
+    pub(super) fn hold_during_recall(
+        &self,
+        call: &Notification,
+        process: u32,
+        recall: impl FnOnce() + Send + 'static,
+    ) -> bool {
         let start = || std::thread::Builder::new().name("recall".into()).spawn(recall).ok();
         let own = (!self.is_being_migrated(process)).then(start).flatten();
         while self.listener.is_valid(call.id) {

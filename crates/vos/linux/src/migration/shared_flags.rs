@@ -1,55 +1,20 @@
 //! Returns a moved process to its origin when `O_NONBLOCK` changes on an open file that it shares with processes there.
 //!
-//! A stand-in has flags of its own, and a trap on `fcntl` could fail with `EINTR`, so both nodes poll. Copying a change
-//! instead could show the other side a flag that has been reset since.
+//! A stand-in has flags of its own. The process's stubs announce each call that reads or sets the flag, and both nodes
+//! poll for what other code changes. Copying a change instead could show the other side a flag that has been reset since.
 
-use super::MigrationRequest;
+use super::shared_files::{self, Relay, SharedFile};
+use super::{MigrationRequest, Refusal};
 use crate::Personality;
-use dvs_sys::task::TaskStatus;
-use dvs_sys::{descriptor, process, task};
+use dvs_sys::seccomp::Notification;
+use dvs_sys::task::{self, TaskStatus};
 use std::collections::HashMap;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// How soon a refused return is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The inode and the flags of a descriptor.
-fn read((process, number): (u32, i32)) -> Option<(u64, i32)> {
-    let info = task::text(process, &format!("fdinfo/{number}")).ok()?;
-    let info = String::from_utf8_lossy(&info);
-    let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    Some((field("ino:")?.parse().ok()?, i32::from_str_radix(field("flags:")?, 8).ok()?))
-}
-
-/// An open file that is shared between two nodes, as one of them sees it.
-pub(super) struct SharedFile {
-    /// Processes, by their pids outside, and their numbers for it.
-    holders: Vec<(u32, i32)>,
-    inode: u64,
-    /// At the move.
-    flags: i32,
-}
-
-impl SharedFile {
-    pub(super) fn of(holders: Vec<(u32, i32)>) -> Option<SharedFile> {
-        let (inode, flags) = holders.iter().copied().find_map(read)?;
-        Some(SharedFile { holders, inode, flags })
-    }
-
-    fn is(&self, (inode, flags): (u64, i32)) -> bool {
-        inode == self.inode && (flags ^ self.flags) & libc::O_ACCMODE == 0
-    }
-
-    /// A holder that still has it open, and whether the flag has changed.
-    fn find(&self) -> Option<((u32, i32), bool)> {
-        self.holders.iter().find_map(|holder| {
-            let (_, flags) = read(*holder).filter(|it| self.is(*it))?;
-            Some((*holder, (flags ^ self.flags) & libc::O_NONBLOCK != 0))
-        })
-    }
-}
 
 struct Watch {
     origin: u16,
@@ -59,35 +24,109 @@ struct Watch {
     is_reported: bool,
 }
 
+impl Watch {
+    /// Examines every file, so that each can close its copy.
+    fn has_changed(&mut self, personality: &Personality) -> bool {
+        self.files.iter_mut().map(|it| usize::from(it.has_changed(personality))).sum::<usize>() > 0
+    }
+}
+
 /// The shared files of the processes that have moved from or to this node, by their pids.
 #[derive(Default)]
 pub(super) struct SharedFlags(Mutex<HashMap<u32, Watch>>);
 
-impl SharedFlags {
-    /// For a process that returns with `flags` on a stand-in for `original`: the open file that it shared. That has the
-    /// flag of the side that changed it.
-    pub(super) fn rejoin(&self, pid: u32, original: &OwnedFd, flags: i32) -> Option<OwnedFd> {
-        let inode = dvs_carry::inode_number(original).ok()?;
-        let watches = self.0.lock().unwrap();
-        let file = watches.get(&pid)?.files.iter().find(|it| it.is((inode, flags)))?;
-        let ((holder, number), _) = file.find()?;
-        let fd = task::duplicate_descriptor(&process::pidfd_open(holder).ok()?, number).ok()?;
-        // The holder may have reused the number just now.
-        let now = descriptor::status_flags(fd.as_fd()).ok()?;
-        file.is((dvs_carry::inode_number(&fd).ok()?, now)).then_some(())?;
-        if (flags ^ file.flags) & libc::O_NONBLOCK != 0 {
-            descriptor::set_nonblocking(fd.as_fd(), flags & libc::O_NONBLOCK != 0).ok()?;
-        }
-        Some(fd)
-    }
+/// Whether the call after a flag check changes `O_NONBLOCK` on a descriptor with these flags.
+fn changes_flag(call: &Notification, flags: i32) -> bool {
+    let ([_, command, argument, ..], mut word) = (call.arguments, [0; 4]);
+    let wanted = match command as i32 {
+        libc::F_GETFL => return false,
+        libc::F_SETFL => argument as i32 & libc::O_NONBLOCK != 0,
+        _ => task::read_memory(call.pid, argument, &mut word).is_ok() && word != [0; 4],
+    };
+    wanted != (flags & libc::O_NONBLOCK != 0)
 }
 
 impl Personality {
+    /// For a process that returns with `flags` on a stand-in for `original`: the open file that it shared.
+    pub(super) fn rejoin(
+        &self,
+        pid: u32,
+        relay: Relay,
+        original: &OwnedFd,
+        flags: i32,
+    ) -> Option<OwnedFd> {
+        let inode = dvs_carry::inode_number(original).ok()?;
+        let watches = self.migrations.shared_flags.0.lock().unwrap();
+        let files = &watches.get(&pid)?.files;
+        let relayed = files.iter().find(|it| it.has_relay(relay));
+        relayed.or_else(|| files.iter().find(|it| it.is((inode, flags))))?.rejoin(self, flags)
+    }
+
+    /// Answers a [flag check](dvs_sys::stat_stub). The caller first returns to its origin if its call is about a shared
+    /// file, and it or the origin changes the flag.
+    pub(crate) fn check_flags(self: &Arc<Self>, call: &Notification) {
+        if let Some((pid, origin, flags)) = self.shared_file_of(call)
+            && let Ok(process) = self.process_of(pid)
+        {
+            let (node, request) = if changes_flag(call, flags) {
+                (self.config.node, MigrationRequest::Start { pid, to: origin, tree: true })
+            } else {
+                (origin, MigrationRequest::ReturnForFlags(pid))
+            };
+            let this = Arc::clone(self);
+            let recall = move || {
+                // Another thread's recall may have been first.
+                if let Some(Err(Refusal::Unsupported(reason) | Refusal::Failed(reason))) =
+                    this.run_on(node, request).outcome
+                    && !this.is_being_migrated(process)
+                    && this.process_of(pid) == Ok(process)
+                {
+                    this.report_refused_return(pid, &reason);
+                }
+            };
+            if self.hold_during_recall(call, process, recall) {
+                return;
+            }
+        }
+        let _ = self.listener.answer(call.id, 0);
+    }
+
+    /// The same if the answer needs no waiting. False if it does.
+    pub(crate) fn check_flags_at_once(&self, call: &Notification) -> bool {
+        let is_private = self.shared_file_of(call).is_none();
+        if is_private {
+            let _ = self.listener.answer(call.id, 0);
+        }
+        is_private
+    }
+
+    /// The moved process that shares the call's descriptor with its origin, that origin, and the descriptor's flags.
+    fn shared_file_of(&self, call: &Notification) -> Option<(u32, u16, i32)> {
+        let descriptor = shared_files::read((call.pid, call.arguments[0] as i32))?;
+        let watches = self.migrations.shared_flags.0.lock().unwrap();
+        let (pid, watch) = watches.iter().find(|(_, watch)| {
+            watch.origin != self.config.node
+                && !watch.is_reported
+                && watch.files.iter().any(|it| it.is(descriptor))
+        })?;
+        Some((*pid, watch.origin, descriptor.1))
+    }
+
+    pub(super) fn has_changed_flags(&self, pid: u32) -> bool {
+        let mut watches = self.migrations.shared_flags.0.lock().unwrap();
+        watches.get_mut(&pid).is_some_and(|it| it.has_changed(self))
+    }
+
     /// Begins to poll the shared files of a process that has left `origin`.
     pub(super) fn watch_shared_flags(&self, pid: u32, origin: u16, files: Vec<SharedFile>) {
         let watch = Watch { origin, files, next_recall: Instant::now(), is_reported: false };
         self.migrations.shared_flags.0.lock().unwrap().insert(pid, watch);
         self.want_ticks();
+    }
+
+    /// Closes what the origin holds for a process that has exited or returned.
+    pub(crate) fn forget_shared_flags(&self, pid: u32) {
+        self.migrations.shared_flags.0.lock().unwrap().remove(&pid);
     }
 
     /// Recalls the processes whose flags have changed.
@@ -102,9 +141,7 @@ impl Personality {
                 watches.remove(&pid);
                 continue;
             };
-            if watch.next_recall <= Instant::now()
-                && watch.files.iter().filter_map(SharedFile::find).any(|it| it.1)
-            {
+            if watch.has_changed(self) && watch.next_recall <= Instant::now() {
                 watch.next_recall = Instant::now() + RETRY_INTERVAL;
                 self.recall_for_flags(pid, watch.origin);
             }
@@ -141,7 +178,7 @@ impl Personality {
         let recall = move || {
             let status =
                 this.run_on(this.config.node, MigrationRequest::Start { pid, to, tree: true });
-            if let Some(Err(super::Refusal::Unsupported(reason))) = status.outcome {
+            if let Some(Err(Refusal::Unsupported(reason))) = status.outcome {
                 this.report_refused_return(pid, &reason);
             }
         };

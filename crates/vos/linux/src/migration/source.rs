@@ -6,7 +6,7 @@ use super::jobs::Job;
 use super::messages::{Departure, FinalState, Opening, Step};
 use super::queues::Forwarding;
 use super::sandbox::Container;
-use super::shared_flags::SharedFile;
+use super::shared_files::{Relay, SharedFile};
 use crate::Personality;
 use crate::core::Placement;
 use crate::core::away::Key;
@@ -331,8 +331,9 @@ impl Leg<'_> {
             .filter_map(|file| Some((file.number, file.fd.try_clone().ok()?)))
             .collect();
         let terminal = terminal_of(process, &files);
-        let shared = frozen.sharers().iter().cloned();
-        let shared_files = shared.filter_map(SharedFile::of).collect();
+        let sharers = files.iter().zip(frozen.sharers()).filter(|_| self.route == Route::Depart);
+        let shared =
+            Vec::from_iter(sharers.map(|(file, holders)| SharedFile::at_origin(file, holders)));
         let (program, departure) = match self.route {
             Route::Return(key) => (Personality::away_key(key), None),
             Route::Orphan => (personality.key_of(Placement(self.link.number)), None),
@@ -356,6 +357,10 @@ impl Leg<'_> {
             }
         };
         let (files, carried) = self.exports.export(self.link, (program, process), files)?;
+        let relayed = |(shared, file): (Option<SharedFile>, _)| {
+            Some(shared?.relayed_by(personality, Relay::of(file, &carried)))
+        };
+        let shared_files = shared.into_iter().zip(&files).filter_map(relayed).collect();
         let standing = personality.standing_of(&self.status);
         if self.route == Route::Orphan {
             image.set_orphan(Orphan { pid, group: standing.0, session: standing.1 });
@@ -426,8 +431,8 @@ impl Leg<'_> {
             personality.body_moved(key);
             drop(root);
         } else if let Some(placement) = self.placement.take() {
-            personality.commit(pid, || true);
             personality.watch_shared_flags(pid, personality.config.node, prepared.shared_files);
+            personality.commit(pid, || true);
             let root = frozen.retire(&prepared.signals).map_err(ended)?;
             personality.become_ghost(pid, root, &arguments, &prepared.kept_files).map_err(ended)?;
             personality.note_group(pid);

@@ -236,6 +236,7 @@ impl Personality {
         self.release_streams(|holds| holds.over(placement));
         let pid = self.home.lock().unwrap().pid(placement);
         let Some(pid) = pid else { return };
+        self.forget_shared_flags(pid);
         self.home_event(Event::CallerGone { pid });
     }
 

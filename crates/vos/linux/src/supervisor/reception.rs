@@ -183,6 +183,7 @@ impl Personality {
             libc::SYS_pidfd_send_signal => return self.pidfd_signal_at_once(call),
             libc::SYS_pidfd_open => return self.pidfd_open_at_once(call),
             libc::SYS_rt_sigqueueinfo => return self.queue_at_once(call),
+            libc::SYS_getppid if is_flag_check(call) => return self.check_flags_at_once(call),
             libc::SYS_getppid
             | libc::SYS_getpgid
             | libc::SYS_getpgrp
@@ -231,6 +232,7 @@ impl Personality {
             libc::SYS_pidfd_send_signal => self.pidfd_signal(call),
             libc::SYS_pidfd_open => self.pidfd_open(call),
             libc::SYS_rt_sigqueueinfo => self.queue(call),
+            libc::SYS_getppid if is_flag_check(call) => self.check_flags(call),
             libc::SYS_getppid
             | libc::SYS_getpgid
             | libc::SYS_getpgrp
@@ -255,4 +257,9 @@ impl Personality {
             _ => self.shared(call),
         }
     }
+}
+
+fn is_flag_check(call: &Notification) -> bool {
+    [libc::F_GETFL, libc::F_SETFL, libc::FIONBIO as i32].contains(&(call.arguments[1] as i32))
+        && dvs_checkpoint::is_flag_check(call.pid, call.instruction)
 }

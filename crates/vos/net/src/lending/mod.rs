@@ -125,6 +125,14 @@ pub struct Passed {
     settings: Settings,
 }
 
+impl Passed {
+    /// The node of the real socket, and its cookie there.
+    #[must_use]
+    pub fn origin(&self) -> (u16, u64) {
+        self.origin
+    }
+}
+
 /// What other threads know of a stand-in.
 struct Borrowed {
     origin: Origin,
@@ -249,6 +257,13 @@ impl Lending {
         let line =
             if node == from { sent } else { streams.open(node, Target::Listener(cookie))? };
         self.stand_in(passed, line)
+    }
+
+    /// A duplicate of a listener of this node, by its [`Passed::origin`], while another node has a stand-in for it.
+    #[must_use]
+    pub fn duplicate(&self, (node, cookie): (u16, u64)) -> Option<OwnedFd> {
+        let lent = self.lent(cookie).ok().filter(|_| node == self.node)?;
+        descriptor::duplicate(lent.socket.as_fd(), 0).ok()
     }
 
     /// Answers a [`Target::Listener`] of the node `from`: its end of a new line.

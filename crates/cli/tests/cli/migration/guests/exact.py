@@ -12,6 +12,7 @@ import struct
 import subprocess
 import sys
 import tempfile
+import termios
 import threading
 import time
 
@@ -407,6 +408,80 @@ def flags_that_are_set_elsewhere_return_with_the_process():
     same([os.get_blocking(it) for it in shared], [False] * 4)
 
 
+def shared_files():
+    """One of each kind, with the other ends."""
+    pipe, output, pair, terminal = os.pipe(), os.pipe(), socket.socketpair(), os.openpty()
+    listener = socket.create_server(('127.0.0.1', 0))
+    file = os.open('/tmp/flags', os.O_CREAT | os.O_RDWR)
+    return [(pipe[0], pipe[1]), (output[1], output[0]), (pair[0].detach(), pair[1].detach()), terminal[::-1],
+            (listener.detach(), None), (file, None)]
+
+
+def keep_only(descriptor):
+    os.closerange(3, descriptor)
+    os.closerange(descriptor + 1, 99)
+
+
+@check
+def a_brief_change_of_a_flag_reaches_the_origin():
+    for number, (shared, _) in enumerate(shared_files()):
+        def child(shared=shared, number=number):
+            keep_only(shared)
+            move()
+            if number % 2:
+                fcntl.fcntl(shared, fcntl.F_SETFL, os.O_NONBLOCK)
+            else:
+                fcntl.ioctl(shared, termios.FIONBIO, struct.pack('i', 1))
+            os.mkdir(f'/tmp/set{number}')
+            await_file(f'/tmp/set{number}-seen')
+            os.set_blocking(shared, True)
+        _, wait = spawn(child)
+        await_file(f'/tmp/set{number}')
+        same((number, os.get_blocking(shared)), (number, False))
+        os.mkdir(f'/tmp/set{number}-seen')
+        wait()
+        same((number, os.get_blocking(shared)), (number, True))
+
+
+@check
+def a_moved_process_reads_a_flag_whose_setter_has_closed_the_file():
+    for number, (shared, _) in enumerate(shared_files()):
+        def child(shared=shared, number=number):
+            keep_only(shared)
+            move()
+            same(os.get_blocking(shared), True)
+            os.mkdir(f'/tmp/moved{number}')
+            await_file(f'/tmp/closed{number}')
+            same((number, os.get_blocking(shared)), (number, False))
+        _, wait = spawn(child)
+        await_file(f'/tmp/moved{number}')
+        os.set_blocking(shared, False)
+        os.close(shared)
+        os.mkdir(f'/tmp/closed{number}')
+        wait()
+
+
+@check
+def flags_that_do_not_change_leave_a_moved_process_in_place():
+    reader, writer = os.pipe()
+
+    def child():
+        move()
+        here, private = os.readlink('/proc/self/ns/pid'), os.pipe()[0]
+        signal.signal(signal.SIGALRM, lambda *_: None)
+        signal.setitimer(signal.ITIMER_REAL, 0.001, 0.001)
+        for _ in range(300):
+            os.set_blocking(private, False)
+            # Python would repeat a call after EINTR.
+            same(libc.fcntl(private, fcntl.F_GETFL) & os.O_NONBLOCK, os.O_NONBLOCK)
+        signal.setitimer(signal.ITIMER_REAL, 0.02, 0.02)
+        for _ in range(20):
+            same(libc.fcntl(reader, fcntl.F_SETFL, 0), 0)
+            same(libc.fcntl(writer, fcntl.F_GETFL) & os.O_NONBLOCK, 0)
+        same(os.readlink('/proc/self/ns/pid'), here)
+    spawn(child)[1]()
+
+
 @check
 def a_refused_return_for_a_flag_is_reported():
     reader, writer = os.pipe()
@@ -429,8 +504,7 @@ def a_refused_return_for_a_flag_is_reported():
 def a_flag_that_is_set_on_the_origin_ends_a_blocked_read():
     for number, (shared, _) in enumerate([os.pipe(), [it.detach() for it in socket.socketpair()], os.openpty()[::-1]]):
         def child(shared=shared, number=number):
-            os.closerange(3, shared)
-            os.closerange(shared + 1, 99)
+            keep_only(shared)
             before = os.fstat(shared)
             move()
             after = os.fstat(shared)
