@@ -66,7 +66,7 @@ pub enum StartError {
     #[error("{0}")]
     Spec(String),
     /// The keeper could not be run.
-    #[error("cannot run the keeper of the container: {0}")]
+    #[error("cannot start or reach the container's keeper: {0}")]
     Keeper(std::io::Error),
     /// A step of the build failed; nothing is left.
     #[error("cannot build the container ({step}): {}", std::io::Error::from_raw_os_error(*errno))]

@@ -275,7 +275,7 @@ impl Context<'_> {
         // After the change of ids, which clears it. The keeper may have died in between.
         process::set_parent_death_signal(libc::SIGKILL).step("bind to the keeper")?;
         if process::parent_id() != self.keeper {
-            return Err(BuildError::new("the keeper has gone", libc::ECANCELED));
+            return Err(BuildError::new("the keeper has exited", libc::ECANCELED));
         }
         let _ = process::set_name(LAUNCHER_NAME);
 

@@ -420,7 +420,7 @@ impl Entry {
         // The way to the input keeps a terminal's other side open.
         self.lock().close_input();
         if output.recv_timeout(OUTPUT_PATIENCE).is_err() {
-            log::warn!("container {}: somebody still holds its output", self.name());
+            log::warn!("container {}: its output is still open after its exit", self.name());
         }
         // A shim holds the outcome and the output until now.
         started.program.abandon();

@@ -263,7 +263,7 @@ impl Shim {
         });
         drop(state);
         if let Some(Err(error)) = told.map(|told| told?.wait::<()>(END_PATIENCE)) {
-            log::info!("the daemon has not heard of the end of container {id:x}: {error}");
+            log::info!("cannot notify the daemon of the exit of container {id:x}: {error}");
         }
         if last && let Err(error) = self.wake.signal() {
             log::error!("waking the main thread: {error}");

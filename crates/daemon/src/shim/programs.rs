@@ -24,8 +24,9 @@ impl Remote {
         host: &Arc<Host>,
         name: &str,
     ) -> Result<(Started, KeptStreams), Failure> {
-        let streams =
-            self.claim().ok_or_else(|| Failure::new("its shim has not kept its streams"))?;
+        let streams = self
+            .claim()
+            .ok_or_else(|| Failure::new("its shim no longer has its standard streams"))?;
         // The daemon may have died in the middle of a renaming: the record counts.
         self.rename(name);
         let pid = self.facts().and_then(|facts| facts.pid).unwrap_or(0);

@@ -309,7 +309,7 @@ impl Host {
                 lock(&host.parts).remove(&id);
             });
             if let Err(error) = spawned {
-                log::error!("no thread to end a part: {error}");
+                log::error!("cannot start a thread to stop a container: {error}");
             }
         }
     }

@@ -79,7 +79,7 @@ pub enum HelloError {
     #[error("the other side's proof of identity is not valid")]
     Proof,
     /// A life that was declared ended. It must come back with a new one.
-    #[error("node {node} was given up; it must start anew before it can return")]
+    #[error("node {node} was declared lost; it must restart before it can reconnect")]
     Ended {
         /// The node.
         node: NodeId,

@@ -103,7 +103,7 @@ fn connect(address: SocketAddr, invitation: &Invitation) -> io::Result<TlsStream
 /// Answers one question, and ends the connection.
 pub(crate) fn answer(tls: &Tls, stream: &TlsStream) -> Result<(), String> {
     let failed = |error: io::Error| format!("a question of a stranger: {error}");
-    let visitor = tls.visitor.as_ref().ok_or("nobody can join here")?;
+    let visitor = tls.visitor.as_ref().ok_or("this node does not accept joins")?;
     let question = receive(stream).map_err(failed)?.ok_or("a stranger without a question")?;
     let answer = visitor(&question).ok_or("a stranger's question is not understood")?;
     send(stream, &answer).map_err(failed)

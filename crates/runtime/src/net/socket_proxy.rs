@@ -271,7 +271,7 @@ impl StreamPart {
                 }
                 streams.asked(from, &message.body, move |answer| reply.reply(answer));
             } else if message.kind != MessageKind::Post {
-                log::error!("node {from}: a message that nobody sends");
+                log::error!("node {from}: unexpected socket message");
             } else if let Some(Carried { heading, flow, data }) = Carried::decode(&message.body) {
                 match (heading, member.as_ref().and_then(Weak::upgrade)) {
                     (Heading::Client, _) => answer_client(&at_home, flow, data),

@@ -224,7 +224,7 @@ impl std::fmt::Display for Kind {
         formatter.write_str(match self {
             Kind::Socket => "a socket",
             Kind::ReadWritePipe => "a FIFO open for reading and writing",
-            Kind::TreeFifo => "a named FIFO that nobody reads now",
+            Kind::TreeFifo => "a named FIFO without a reader",
             Kind::ControllingTerminal => "the controlling terminal",
             Kind::TerminalMaster => "a terminal's master",
             Kind::CharacterDevice => "a character device",

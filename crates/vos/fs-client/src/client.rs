@@ -84,7 +84,7 @@ impl Default for ClientOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The server did not answer.
-    #[error("cannot reach the file-system server of this DC: {0}")]
+    #[error("cannot reach the container's file server: {0}")]
     Unreachable(TransportError),
     /// The server refused.
     #[error("the file-system server refused this node (protocol {PROTOCOL}): {}; use one version of dvs on all nodes", std::io::Error::from_raw_os_error(*.0))]

@@ -34,7 +34,7 @@ pub enum FrameError {
     #[error("a peer's message could not be understood")]
     Malformed,
     /// Over [`MAX_FRAME`].
-    #[error("a message of {0} bytes is over the bound of {MAX_FRAME}")]
+    #[error("a message of {0} bytes is over the limit of {MAX_FRAME}")]
     TooLong(usize),
 }
 

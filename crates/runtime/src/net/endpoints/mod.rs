@@ -378,8 +378,7 @@ pub(crate) fn open_tunnel(
     let is_founder = description.members.len() > 1 && !description.is_late;
     let subnet = description.trusted_network.filter(|_| is_founder)?;
     let opened = vxlan::open(container.network.as_ref()?, node, container.init, subnet);
-    let warning =
-        |error| format!("--trusted-network: node {node} goes on using its links: {error}");
+    let warning = |error| format!("--trusted-network: node {node} keeps using its links: {error}");
     opened.map_err(|error| container.warnings.push(warning(error))).ok()
 }
 

@@ -476,7 +476,7 @@ impl Personality {
                     CALLS_KEY if event.events & libc::EPOLLIN as u32 == 0 => {}
                     CALLS_KEY => {
                         if let Err(error) = self.begin_reception() {
-                            log::error!("nobody answers trapped calls: {error}");
+                            log::error!("cannot answer intercepted system calls: {error}");
                         }
                     }
                     key => self.process_gone(Placement(key)),

@@ -210,7 +210,7 @@ impl Personality {
         }
         for (node, answer) in self.ask_each(others, &Request::OffersSockets, PATIENCE) {
             if answer.is_err() {
-                log::warn!("node {node} has not heard of the unix sockets here");
+                log::warn!("cannot announce this node's Unix sockets to node {node}");
             }
         }
         *told = true;

@@ -113,9 +113,7 @@ impl Personality {
 
     fn hear_of_changes(&self) {
         if let Err(errno) = self.files.watch() {
-            log::warn!(
-                "a program watches files and will not hear of others' changes: errno {errno}"
-            );
+            log::warn!("an inotify watch will miss the changes of other nodes: errno {errno}");
         }
     }
 

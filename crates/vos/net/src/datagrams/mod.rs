@@ -643,7 +643,7 @@ impl Datagrams {
             state.readable.insert(id);
             drop(state);
             if change(&mut stand_in.flow().outgoing).is_err() {
-                log::error!("node {from}: it has taken a datagram that nobody sent");
+                log::error!("node {from}: it acknowledged a datagram that was not sent");
             }
         };
         match note {

@@ -620,7 +620,7 @@ impl Streams {
             Err(error) => return Err(error.errno),
         };
         if read.descriptors {
-            self.explain(end, "somebody else reads from the same socket");
+            self.explain(end, "another process reads from the same socket");
             return Err(libc::EOPNOTSUPP);
         }
         if read.cut {

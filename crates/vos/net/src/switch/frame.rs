@@ -34,7 +34,7 @@ pub enum Refused {
     #[error("for no node of this network")]
     NoNode,
     /// Addresses that are not the DC's.
-    #[error("with an address that is not the DC's")]
+    #[error("with an address outside the container's network")]
     Address,
 }
 

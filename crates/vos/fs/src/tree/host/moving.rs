@@ -26,7 +26,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
-const KEPT: StateError = StateError::Stays("its files are kept, or outlive their daemon");
+const KEPT: StateError = StateError::Stays("its files are persistent, or outlive their daemon");
 
 #[derive(Serialize, Deserialize)]
 struct Packed {
