@@ -76,7 +76,7 @@ impl SharedFile {
     /// For a file of a frozen process that is about to leave. [`SharedFile::relayed_by`] must follow its export.
     pub(super) fn at_origin(file: &External, holders: &[(u32, i32)]) -> Option<SharedFile> {
         let shared = SharedFile::of(holders.to_vec())?;
-        let may_be_reopened = pipe::capacity(&file.fd).is_ok()
+        let may_be_reopened = file.path.starts_with(b"pipe:")
             || file.path.starts_with(b"/dev/") && file.fd.is_terminal();
         let copy = may_be_reopened.then(|| file.fd.try_clone().ok()).flatten();
         // A holder may have changed the flag since the image was taken.

@@ -16,24 +16,26 @@ use std::time::{Duration, Instant};
 /// How soon a refused return is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
+type Files = Arc<Mutex<Vec<SharedFile>>>;
+
 struct Watch {
     origin: u16,
-    files: Vec<SharedFile>,
+    /// Locked apart from the other watches, because the origin waits for its relays to read the flags.
+    files: Files,
     next_recall: Instant,
     /// A refused return has been reported.
     is_reported: bool,
 }
 
-impl Watch {
-    /// Examines every file, so that each can close its copy.
-    fn has_changed(&mut self, personality: &Personality) -> bool {
-        self.files.iter_mut().map(|it| usize::from(it.has_changed(personality))).sum::<usize>() > 0
-    }
-}
-
 /// The shared files of the processes that have moved from or to this node, by their pids.
 #[derive(Default)]
 pub(super) struct SharedFlags(Mutex<HashMap<u32, Watch>>);
+
+impl SharedFlags {
+    fn files(&self, pid: u32) -> Option<Files> {
+        self.0.lock().unwrap().get(&pid).map(|it| Arc::clone(&it.files))
+    }
+}
 
 /// Whether the call after a flag check changes `O_NONBLOCK` on a descriptor with these flags.
 fn changes_flag(call: &Notification, flags: i32) -> bool {
@@ -56,8 +58,8 @@ impl Personality {
         flags: i32,
     ) -> Option<OwnedFd> {
         let inode = dvs_carry::inode_number(original).ok()?;
-        let watches = self.migrations.shared_flags.0.lock().unwrap();
-        let files = &watches.get(&pid)?.files;
+        let files = self.migrations.shared_flags.files(pid)?;
+        let files = files.lock().unwrap();
         let relayed = files.iter().find(|it| it.has_relay(relay));
         relayed.or_else(|| files.iter().find(|it| it.is((inode, flags))))?.rejoin(self, flags)
     }
@@ -107,24 +109,33 @@ impl Personality {
         let (pid, watch) = watches.iter().find(|(_, watch)| {
             watch.origin != self.config.node
                 && !watch.is_reported
-                && watch.files.iter().any(|it| it.is(descriptor))
+                && watch.files.lock().unwrap().iter().any(|it| it.is(descriptor))
         })?;
         Some((*pid, watch.origin, descriptor.1))
     }
 
     pub(super) fn has_changed_flags(&self, pid: u32) -> bool {
-        let mut watches = self.migrations.shared_flags.0.lock().unwrap();
-        watches.get_mut(&pid).is_some_and(|it| it.has_changed(self))
+        let Some(files) = self.migrations.shared_flags.files(pid) else { return false };
+        let mut has_changed = false;
+        // Each is examined, so that it can close its copy.
+        for file in files.lock().unwrap().iter_mut() {
+            has_changed |= file.has_changed(self);
+        }
+        has_changed
     }
 
     /// Begins to poll the shared files of a process that has left `origin`.
     pub(super) fn watch_shared_flags(&self, pid: u32, origin: u16, files: Vec<SharedFile>) {
+        if files.is_empty() {
+            return self.forget_shared_flags(pid);
+        }
+        let files = Arc::new(Mutex::new(files));
         let watch = Watch { origin, files, next_recall: Instant::now(), is_reported: false };
         self.migrations.shared_flags.0.lock().unwrap().insert(pid, watch);
         self.want_ticks();
     }
 
-    /// Closes what the origin holds for a process that has exited or returned.
+    /// Closes the files of a process that has exited or returned.
     pub(crate) fn forget_shared_flags(&self, pid: u32) {
         self.migrations.shared_flags.0.lock().unwrap().remove(&pid);
     }
@@ -135,13 +146,12 @@ impl Personality {
         for pid in pids {
             let has_ghost = self.ghosts.lock().unwrap().get(pid).is_some();
             let is_away = has_ghost || self.bodies.lock().unwrap().by_pid(pid).is_some();
-            let mut watches = self.migrations.shared_flags.0.lock().unwrap();
-            let Some(watch) = watches.get_mut(&pid).filter(|it| is_away && !it.files.is_empty())
-            else {
-                watches.remove(&pid);
-                continue;
-            };
-            if watch.has_changed(self) && watch.next_recall <= Instant::now() {
+            if !is_away {
+                self.forget_shared_flags(pid);
+            } else if self.has_changed_flags(pid)
+                && let Some(watch) = self.migrations.shared_flags.0.lock().unwrap().get_mut(&pid)
+                && watch.next_recall <= Instant::now()
+            {
                 watch.next_recall = Instant::now() + RETRY_INTERVAL;
                 self.recall_for_flags(pid, watch.origin);
             }
