@@ -21,7 +21,7 @@ class Worker:
     """A copy of the script on the next node."""
 
     def __init__(self):
-        command = [sys.executable, sys.argv[0], '--worker']
+        command = [sys.executable, '-X', 'faulthandler', sys.argv[0], '--worker']
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def begin(self, function, *arguments):
@@ -29,6 +29,7 @@ class Worker:
         self.process.stdin.flush()
 
     def result(self):
+        assert self.process.stdout.peek(1), f'the worker exited with status {self.process.wait()}'
         return pickle.load(self.process.stdout)
 
     def __call__(self, function, *arguments):

@@ -3,7 +3,9 @@
 
 use crate::cache::Mark;
 use crate::client::Client;
+use crate::notices::Invalidator;
 use dvs_fs::messages::InodeId;
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -20,14 +22,22 @@ pub(crate) struct Growth {
 }
 
 impl Client {
+    /// Raises the size in the kernels that have a smaller one, unless a reader could get zeros.
+    pub(crate) fn lengthen(&self, growth: Growth) {
+        let mut kernels = self.invalidators();
+        kernels.retain(|kernel| kernel.takes_for_shorter(growth.inode, growth.size));
+        if !kernels.is_empty() {
+            self.raise_size(kernels, growth);
+        }
+    }
+
     /// A kernel notes the size first, and then waits for the last page. A fault may hold that while it waits for the
     /// [token](crate::mapped), whose holder waits for this: so another thread tells it.
-    pub(crate) fn lengthen(&self, Growth { inode, size, known }: Growth) {
-        let mut kernels = self.invalidators();
-        kernels.retain(|kernel| kernel.takes_for_shorter(inode, size));
-        if kernels.is_empty() {
-            return;
-        }
+    pub(crate) fn raise_size(
+        &self,
+        kernels: Vec<Arc<dyn Invalidator>>,
+        Growth { inode, size, known }: Growth,
+    ) {
         let (begun, progress) = channel();
         self.in_background(move |client| {
             let _ = begun.send(());

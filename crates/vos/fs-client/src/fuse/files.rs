@@ -8,6 +8,7 @@ use super::serve::{Answer, Served, Session, is_special};
 use super::tail::MAX_READS;
 use crate::cache::Until;
 use crate::deferred::{is_deferred, only_reads};
+use crate::growth::Growth;
 use crate::mapped::Fill;
 use dvs_fs::messages::{
     AttributeChanges, Handle, InodeId, Lease, LockOwner, MAX_IO, MAX_NAME, Operation as Ask,
@@ -34,9 +35,8 @@ impl Session {
         let (inode, attached, writers) =
             self.node(h.node, |node| (node.inode, node.attached, node.writers))?;
         // The kernel names a handle when it needs the size for a read or a seek.
-        if let (Some(inode), None) = (inode, handle) {
-            self.write_back_for_stat(inode);
-        }
+        let is_written_back =
+            handle.is_none() && inode.is_some_and(|it| self.write_back_for_stat(it));
         let (Some(inode), false) = (inode, attached) else {
             if self.room(h.node).is_some() {
                 return self.look_at_room(h.node, body);
@@ -57,6 +57,9 @@ impl Session {
             return Ok(later);
         }
         let (valid, attr) = self.attr_shown(h.node, &attributes, (until, mark));
+        if is_written_back {
+            self.notify_size(h.node, Growth { inode, size: attr.size, known: mark });
+        }
         body.attr_out(valid, &attr);
         Ok(Answer::Body)
     }

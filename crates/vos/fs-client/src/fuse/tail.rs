@@ -36,6 +36,8 @@ pub(super) struct Tail {
     zeros_until: u64,
     /// A lower bound of the size that the kernel has. It may have ignored a larger size that it was shown.
     least: Option<u64>,
+    /// The `shown` size that a notification has carried last.
+    notified: Began,
 }
 
 impl Tail {
@@ -97,6 +99,12 @@ impl Tail {
         self.shown.1.max(self.written) < size && self.zeros.is_none() && now >= self.zeros_until
     }
 
+    /// The kernel will ignore the size that was just shown. True if it may have a smaller one, once for each size.
+    pub(super) fn needs_notification(&mut self) -> bool {
+        let (since, size) = self.shown;
+        self.least < Some(size) && std::mem::replace(&mut self.notified, since) != since
+    }
+
     /// No change may wait for the pages that were read so far: the kernel has made one itself, or closed the file.
     pub(super) fn forget(&mut self) {
         self.void = self.begin();
@@ -142,6 +150,16 @@ mod tests {
         assert_eq!(tail.show(174, || true), 137, "that page was read after the write");
         tail.forget();
         assert_eq!(tail.show(174, || true), 174);
+    }
+
+    #[test]
+    fn an_ignored_larger_size_is_notified_once() {
+        let mut tail = Tail::default();
+        let needs = [100, 200, 200, 50, 200].map(|size| {
+            tail.show(size, || false);
+            tail.needs_notification()
+        });
+        assert_eq!(needs, [false, true, false, false, true]);
     }
 
     #[test]

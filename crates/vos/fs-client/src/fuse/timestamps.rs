@@ -8,6 +8,7 @@
 //! back without a scan.
 
 use super::serve::Session;
+use crate::growth::Growth;
 use dvs_fs::messages::InodeId;
 use dvs_sys::clock::thread_cpu_time;
 use std::time::{Duration, Instant};
@@ -54,10 +55,20 @@ impl Session {
         }
     }
 
-    /// Updates a file's timestamps for the stores of this node.
-    pub(super) fn write_back_for_stat(&self, inode: InodeId) {
-        if self.may_be_dirty(inode) && self.may_be_mapped_for_writing(inode) {
+    /// Updates a file's timestamps for the stores of this node. True if that took a write-back, after which the kernel
+    /// passes the pending reply to its caller, but does not store it.
+    pub(super) fn write_back_for_stat(&self, inode: InodeId) -> bool {
+        let is_needed = self.may_be_dirty(inode) && self.may_be_mapped_for_writing(inode);
+        if is_needed {
             self.client.write_back_mapped(inode);
+        }
+        is_needed
+    }
+
+    /// Gives the kernel the size in such a reply, or a mapping of that size would get `SIGBUS` beyond the old one.
+    pub(super) fn notify_size(&self, node: u64, growth: Growth) {
+        if !self.alone && self.node(node, |node| node.tail.needs_notification()) == Ok(true) {
+            self.client.raise_size(self.client.invalidators(), growth);
         }
     }
 
