@@ -1,8 +1,12 @@
 # shellcheck shell=bash source=/dev/null disable=SC2016,SC2154,SC2317 # Guests expand their own variables, run sets here and top, and functions are passed by name.
-# schemathesis against the OpenAPI document. The scenario's network has no way out, so no pull reaches a registry.
+# schemathesis against the OpenAPI document. The scenario's network has no way out.
 . "$here/../web/common.sh"
 schemathesis=$here/../../target/schemathesis/bin/schemathesis
 [ -x "$schemathesis" ] || { echo 'SKIPPED: ./test full installs schemathesis'; exit; }
+command -v docker-registry >/dev/null || { echo 'SKIPPED: the schema test needs docker-registry'; exit; }
+# Short image names lead to this empty registry. An unreachable one would rightly give status 503.
+start_registry 80
+export DVS_INSECURE_REGISTRIES=docker.io
 dvs node start --count 2 >/dev/null
 serve --token-file tokens
 answers 201 POST /v1/containers --json '{"name": "job", "command": ["sh", "-c", "echo line; exec sleep inf"]}'
