@@ -103,7 +103,7 @@ destroy() {
     case $kind in
         restore) restore_disk "$victim"; reverted+=("$victim") ;;
         wipe) wipe_disk "$victim"; reverted+=("$victim"); wiped+=("$victim") ;;
-        wipe-replicas) attach_disk "$victim"; rm -r "$top/state$victim/replicas" ;;
+        wipe-replicas) attach_disk "$victim"; rm -rf "$top/state$victim/replicas" ;;
         damage) attach_disk "$victim"; damage_file; is_damaged=1 ;;
     esac
 }
