@@ -11,14 +11,16 @@ use dvs_fs_client::fifo::MEMORY_PREFIX;
 use dvs_sys::guest_file::descriptor_numbers;
 use dvs_sys::ptrace::{self, Shared};
 use dvs_sys::task::{self, TaskStat};
+use std::cell::Cell;
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 /// All flags that [`OffsetCheck::flags`] can add.
 pub(super) const ADDED_FLAGS: u32 = UNSEEKABLE | SHARED_PAGES;
-/// How long a sender gets to close its copy while it is blocked, and while it is running.
-const CLOSE_TIMEOUTS: (Duration, Duration) =
-    (Duration::from_millis(10), Duration::from_millis(200));
+/// How long a sender gets to close its copy.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+/// The wait ends earlier if so many scans in a row find the sender blocked. A pause of the whole node counts as none.
+const MAX_BLOCKED_SCANS: u32 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(super) fn is_shared_memory(path: &[u8]) -> bool {
@@ -32,11 +34,12 @@ pub(super) struct OffsetCheck<'a> {
     /// Pid 1 and the launcher.
     roots: [u32; 2],
     since: Instant,
+    blocked_scans: Cell<u32>,
 }
 
 impl<'a> OffsetCheck<'a> {
     pub(super) fn new(files: &'a [InheritedDescriptor], roots: [u32; 2]) -> Self {
-        OffsetCheck { files, roots, since: Instant::now() }
+        OffsetCheck { files, roots, since: Instant::now(), blocked_scans: Cell::new(0) }
     }
 
     /// The container's processes, and this one, which keeps descriptions for other nodes.
@@ -85,14 +88,16 @@ impl<'a> OffsetCheck<'a> {
             return shared;
         }
         loop {
+            // Before the scan, whose result is stale if the node is throttled meanwhile.
+            let is_late = self.since.elapsed() >= CLOSE_TIMEOUT;
             let (was_queued, holders) = (self.is_any_queued(), self.holders(file));
             if holders.is_empty() && !was_queued && !self.is_any_queued() {
                 return 0;
             }
             let is_running =
                 holders.iter().filter(|it| **it != std::process::id()).any(|it| is_running(*it));
-            if self.since.elapsed() >= if is_running { CLOSE_TIMEOUTS.1 } else { CLOSE_TIMEOUTS.0 }
-            {
+            self.blocked_scans.set(if is_running { 0 } else { self.blocked_scans.get() + 1 });
+            if is_late || self.blocked_scans.get() >= MAX_BLOCKED_SCANS {
                 return shared;
             }
             std::thread::sleep(POLL_INTERVAL);
