@@ -54,7 +54,7 @@ impl FollowedRun {
         if state.ends != self.ends {
             let moves = || {
                 Failure::new(format!(
-                    "container {} is moving to another home; its further output is in its logs, and input needs a new attach",
+                    "container {} is moving to another home, so input needs a new attach; its further output is in its logs",
                     state.record.name
                 ))
             };
