@@ -504,7 +504,7 @@ impl Dc {
     /// In an attached process: makes a service of a state that its daemon brings.
     pub(crate) fn take(&self, number: u64, kind: &str, state: Vec<u8>) -> Offered {
         let welcome = self.dc.welcomes.kinds.lock().unwrap().get(kind).cloned();
-        let welcome = welcome.ok_or_else(|| format!("that node has no receiver for a {kind:?}"))?;
+        let welcome = welcome.ok_or_else(|| format!("no program on that node takes a {kind:?}"))?;
         let start = made(&*welcome, state)?;
         self.dc.welcomes.starts.lock().unwrap().insert(number, start);
         Ok(())
@@ -527,7 +527,7 @@ impl Dc {
         let welcome = self.dc.welcomes.kinds.lock().unwrap().get(&kind).cloned();
         let welcome = welcome.or_else(|| hosted::host::welcome(&self.shared, &self.dc, &kind));
         let welcome =
-            welcome.ok_or_else(|| format!("node {node} has no receiver for a {kind:?}"))?;
+            welcome.ok_or_else(|| format!("no program on node {node} takes a {kind:?}"))?;
         let start = made(&*welcome, state)?;
         let expected =
             self.shared.exchange.lock().unwrap().expect(endpoint, from, epoch, permissions);
