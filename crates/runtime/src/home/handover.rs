@@ -45,7 +45,7 @@ impl Home {
                         parked.push(ParkedConnection { token, node, unread: Vec::new() });
                     }
                 }
-                _ => {}
+                outcome => log::warn!("the move resets a connection: {key:?} is {outcome:?}"),
             }
         }
         let unread = drain(&Vec::from_iter(diverted.iter().map(|it| &it.2)));

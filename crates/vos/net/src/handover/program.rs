@@ -35,7 +35,8 @@ pub fn drain(sockets: &[&OwnedFd]) -> Vec<Option<Vec<u8>>> {
                     true
                 }
                 Err(error) if error.errno == libc::EAGAIN => true,
-                _ => unread[*index].take().is_none(),
+                Ok(_) => reset(&mut unread[*index], &"over 64 MiB are in transit"),
+                Err(error) => reset(&mut unread[*index], &error),
             }
         });
         // An acknowledgement wakes nobody, so this looks again after a millisecond.
@@ -46,8 +47,17 @@ pub fn drain(sockets: &[&OwnedFd]) -> Vec<Option<Vec<u8>>> {
             let _ = poll(&mut waits, Some(1));
         }
     }
-    open.into_iter().for_each(|index| unread[index] = None);
+    for index in open {
+        reset(&mut unread[index], &"its bytes in transit timed out");
+    }
     unread
+}
+
+/// Discards a connection's bytes and logs why. Returns false, as it is no longer open.
+fn reset(unread: &mut Option<Vec<u8>>, cause: &dyn std::fmt::Display) -> bool {
+    log::warn!("the move resets a connection: {cause}");
+    *unread = None;
+    false
 }
 
 /// One end of a connection on which nothing has been sent.

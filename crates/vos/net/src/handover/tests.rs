@@ -69,3 +69,18 @@ fn an_echo_is_complete_after_any_number_of_moves() {
         assert_eq!(daemon.0.count(), 0);
     }
 }
+
+/// A fast transfer makes the kernel grow unbounded buffers. A few such pairs would exceed `MAX_TRANSIT`.
+#[test]
+fn a_relay_pair_buffers_little_after_a_fast_transfer() {
+    let (writer, reader) = tcp_pair().unwrap();
+    let (mut writer, reader, block) =
+        (TcpStream::from(writer), TcpStream::from(reader), vec![0; 1 << 20]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| std::io::copy(&mut (&reader).take(64 << 20), &mut std::io::sink()).unwrap());
+        (0..64).for_each(|_| writer.write_all(&block).unwrap());
+    });
+    writer.set_nonblocking(true).unwrap();
+    let buffered: usize = std::iter::from_fn(|| writer.write(&block).ok()).sum();
+    assert!((1..3 << 20).contains(&buffered), "{buffered} bytes");
+}

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// How long a connection over the host's loopback may take.
 const PAIR_LIMIT: Duration = Duration::from_secs(1);
+/// Size of each buffer of such a pair. Autotuning would grow one to 32 MiB, all of which a moving home has to carry.
+const PAIR_BUFFER: i32 = 1 << 20;
 
 /// A connection that another node has made and that waits for its end here. Dropped, it is given up.
 pub struct Opening {
@@ -96,6 +98,7 @@ pub(crate) fn tcp_pair() -> std::io::Result<(OwnedFd, OwnedFd)> {
     for end in [&one, &other] {
         end.set_nodelay(true)?;
         dvs_sys::socket::reset_at_close(end);
+        dvs_sys::socket::set_buffers(end, [PAIR_BUFFER; 2])?;
     }
     Ok((one.into(), other.into()))
 }
