@@ -41,5 +41,5 @@ if command -v slirp4netns >/dev/null; then
     nsenter --net=/run/netns/1 slirp4netns -c -m 65520 -r 3 --netns-type=path /run/netns/guest tap0 3>"$hosts/ready" &>/dev/null &
     trap "kill $!; end_hosts" EXIT
     read -r -n 1 <"$hosts/ready"
-    apart 'slirp4netns, egress' 'on 2' 'on guest' 192.0.2.2
+    apart 'slirp4netns, egress' 'on 2' 'nsenter --net=/run/netns/guest' 192.0.2.2
 fi
