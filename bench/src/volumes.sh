@@ -67,6 +67,7 @@ pgbench_in() { # WAY
 pss() { cat /proc/[0-9]*/smaps_rollup 2>/dev/null | awk '/^Pss:/ { sum += $2 } END { print sum / 1000 }' || true; }
 replicas() { # WAY
     local before names=(replica{1..20}) name
+    sleep 3 # Podman's cleanup processes outlive its rm, and would count as memory that the replicas have freed.
     before=$(pss)
     for name in "${names[@]}"; do start "$1" "$name" redis-server --save ''; done
     sleep 3
@@ -87,6 +88,6 @@ for _ in $(seq "$rounds"); do
         for mode in delete wal; do first_run "$way" "sqlite $mode" "sqlite3 $mode.db '.read $mode.sql'"; done
         pgbench_in "$way"
     done
+    for way in podman dvs; do replicas $way; done
 done
-for way in podman dvs; do replicas $way; done
 ! mountpoint -q "$top/containers/overlay" || umount -R "$top/containers/overlay"
