@@ -16,6 +16,8 @@ daemon() {
 }
 ip link set lo up
 chown icecc: "$files"
+# The logs of an earlier round would end the wait for the scheduler too early.
+rm -f "$files"/*.log
 in_group "$first" icecc-scheduler -n bench -p 8765 -l "$files/scheduler.log" &
 port=10245 daemons=0
 # All nodes have one address here, which icecc takes for make's own. So make asks a daemon that
