@@ -16,7 +16,7 @@ const KEYS: u64 = 1000;
 const VALUE_BYTES: usize = 256;
 const DURATION: Duration = Duration::from_secs(3);
 /// Each figure's key in the script's output, its title, its unit and our goal.
-const FIGURES: [(&str, &str, &str, Option<&str>); 9] = [
+const FIGURES: [(&str, &str, &str, Option<&str>); 10] = [
     ("64", "time for each commit, 64 outstanding", "µs", Some("0.5 x")),
     ("1", "time for each commit, 1 outstanding", "µs", Some("1 x")),
     ("failover", "from the leader's death to the next commit", "ms", Some("0.5 x")),
@@ -26,6 +26,7 @@ const FIGURES: [(&str, &str, &str, Option<&str>); 9] = [
     ("cpu", "its CPU use", "% of a core", None),
     ("start", "run true on one node", "ms", None),
     ("wide start", "run true on five nodes", "ms", None),
+    ("full start", "run true on all nodes", "ms", None),
 ];
 
 pub(crate) fn measure(

@@ -86,6 +86,7 @@ scale() {
         idle $size "$size hosts, last"
         for _ in $(seq "$rounds"); do milliseconds on 1 run --nodes 1 -- true | as "$size hosts" start; sleep 0.3; done
         for _ in $(seq "$rounds"); do milliseconds on 1 run --nodes 5 -- true | as "$size hosts" 'wide start'; sleep 1; done
+        for _ in $(seq "$rounds"); do milliseconds on 1 run --nodes $size -- true | as "$size hosts" 'full start'; sleep 3; done
     done
     dissolve
 }
