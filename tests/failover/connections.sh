@@ -40,9 +40,14 @@ await_progress() {
 await_progress
 eventually test -s attached
 
-echo '== a move, and another one with the server on a third node'
+echo '== a connection to the outside leaves its remote port free for a listener, also after a move'
+listen_on_remote_port() { dvs exec it -- python3 -c 'import socket; socket.create_server(("", 7007))'; }
+listen_on_remote_port
 dvs migrate it --to n2
 await_progress
+listen_on_remote_port
+
+echo '== moves with the server on a third node'
 dvs migrate it "$(dvs ps it --json | jq '.[] | select(.command | test("^python3 echo.py serve")) | .pid')" --to n3
 outside check relayed 127.0.0.1 7000 >relayed &
 clients+=($!)

@@ -227,7 +227,17 @@ pub fn transparent_listener(address: SocketAddr) -> Result<OwnedFd> {
     set_on(&socket, libc::IPPROTO_IP, libc::IP_TRANSPARENT, "setsockopt(IP_TRANSPARENT)")?;
     bind(&socket, &encode(address))?;
     listen(&socket, BACKLOG)?;
+    // Accepted sockets inherit this. Each has its destination's port, on which a program may want to listen.
+    allow_address_reuse(&socket)?;
     Ok(socket)
+}
+
+/// Sets `SO_REUSEADDR`.
+///
+/// # Errors
+/// As setsockopt(2).
+pub fn allow_address_reuse(socket: &impl AsFd) -> Result<()> {
+    set_on(socket, libc::SOL_SOCKET, libc::SO_REUSEADDR, "setsockopt(SO_REUSEADDR)")
 }
 
 /// Has an unused socket listen at an address that others may use or have used, too, unless they listen.
@@ -235,7 +245,7 @@ pub fn transparent_listener(address: SocketAddr) -> Result<OwnedFd> {
 /// # Errors
 /// `EADDRINUSE`.
 pub fn listen_at(socket: &impl AsFd, address: SocketAddr) -> Result<()> {
-    set_on(socket, libc::SOL_SOCKET, libc::SO_REUSEADDR, "setsockopt(SO_REUSEADDR)")?;
+    allow_address_reuse(socket)?;
     crate::listener::bind_freely(socket, address)?;
     listen(socket, 1)
 }
@@ -254,7 +264,7 @@ pub fn connect_as(
 ) -> Result<()> {
     let number = socket.as_fd().as_raw_fd();
     make_transparent(socket)?;
-    set_on(socket, libc::SOL_SOCKET, libc::SO_REUSEADDR, "setsockopt(SO_REUSEADDR)")?;
+    allow_address_reuse(socket)?;
     crate::descriptor::set_send_timeout(socket.as_fd(), limit)?;
     if bind(socket, &encode(client)).is_err() {
         bind(socket, &encode(SocketAddr::new(client.ip(), 0)))?;

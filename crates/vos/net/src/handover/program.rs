@@ -103,6 +103,8 @@ impl Member {
         let images = [restore(program, own, peer)?, restore(&inner, plain(peer), plain(own))?];
         repair::finish_restore(program, &images[0])?;
         repair::finish_restore(&inner, &images[1])?;
+        // The socket has the peer's port, on which a program may want to listen. Leaving repair mode clears the option.
+        inet::allow_address_reuse(&inner)?;
         socket::reset_at_close(&inner);
         Ok(inner)
     }
