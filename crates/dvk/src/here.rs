@@ -140,9 +140,13 @@ impl Port for Here {
             slot.expect(place.node, lane);
         }
         let result = exchange.submit(submission, waiter, room, &mut commands);
-        drop(exchange);
+        if shared.hub.is_none() {
+            shared.send_routed(exchange, &to, &mut commands);
+        } else {
+            drop(exchange);
+        }
         shared.run(commands);
-        if shared.ways.load(Ordering::Acquire) != ways {
+        if shared.hub.is_some() && shared.ways.load(Ordering::Acquire) != ways {
             shared.late(&to, place);
         }
         if let Some(due) = due {

@@ -69,6 +69,7 @@ mod peer;
 mod pending;
 mod port;
 mod region;
+mod rerouting;
 mod route;
 mod service;
 mod stream;

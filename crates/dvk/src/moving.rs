@@ -5,14 +5,14 @@
 //! notice nothing but a delay. The decisions are in `core::exchange::moving`, `core::registry` and
 //! `core::mover`.
 
-use crate::core::exchange::{Command, Key, SERVICE};
+use crate::core::exchange::{Key, SERVICE};
 use crate::core::inbox::{MessageKind, ReplyToken};
 use crate::core::life::is_process;
 use crate::core::mover::{Next, Offered, after_keep, after_offer};
 use crate::core::registry::{MAX_NAME, RegistryReply, RegistryRequest};
 use crate::core::rights::Permissions;
 use crate::dc::{Dc, DcShared};
-use crate::deliver::{Handler, Waiter, in_handler};
+use crate::deliver::{Handler, in_handler};
 use crate::endpoint::{Endpoint, call};
 use crate::error::{CallError, MoveError, NameError};
 use crate::here::Here;
@@ -24,7 +24,6 @@ use crate::port::{Port, after};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -574,32 +573,5 @@ impl ReplyTo {
     #[must_use]
     pub fn into_ticket(mut self) -> Ticket {
         Ticket(self.take_token().expect("a right to answer is used once"))
-    }
-}
-
-impl Shared {
-    /// Sends what was passed on for an endpoint that has left, in the order of its coming; gives
-    /// back whatever else is to be done.
-    pub(crate) fn pass_on(
-        self: &Arc<Self>,
-        ways: u64,
-        of: Key,
-        commands: Vec<Command<Waiter>>,
-    ) -> Vec<Command<Waiter>> {
-        let is_passed = |command: &Command<Waiter>| match command {
-            Command::Transmit { node, incarnation, frame, .. } if frame.key() == of => {
-                Some(Place { node: *node, incarnation: *incarnation })
-            }
-            _ => None,
-        };
-        let Some(place) = commands.iter().find_map(is_passed) else { return commands };
-        self.run(commands);
-        if self.ways.load(Ordering::Acquire) != ways {
-            let endpoint = self.exchange.lock().unwrap().left(of);
-            if let Some(endpoint) = endpoint {
-                self.late(&endpoint, place);
-            }
-        }
-        Vec::new()
     }
 }

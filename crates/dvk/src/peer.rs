@@ -16,6 +16,7 @@ use crate::core::hello::PACKS;
 use crate::core::lane::Packet;
 use crate::core::link::{DownReason, LaneStatistics, Link, LinkError, Output, Received};
 use crate::core::packed::{self, Pace};
+use crate::core::passed;
 use crate::deliver::{self, Task, Waiter};
 use crate::dial::{self, LinkAddress};
 use crate::ids::{Lane, NodeId, Place};
@@ -403,18 +404,14 @@ impl Peer {
         frame: Frame,
         commands: &mut Vec<Command<Waiter>>,
     ) -> Option<Met<Waiter>> {
-        let ways = shared.ways.load(Ordering::Acquire);
         let mut exchange = shared.exchange.lock().unwrap();
         let frame = match exchange.meet(self.id, life, lane, frame, commands) {
             Ok(met) => return Some(met),
             Err(frame) => frame,
         };
-        let passes = frame.key();
+        let passes = passed::destination(&frame);
         exchange.remote_at_length(self.id, life, lane, frame, commands);
-        drop(exchange);
-        if ways > 0 {
-            *commands = shared.pass_on(ways, passes, std::mem::take(commands));
-        }
+        shared.forward_routed(exchange, passes, commands);
         None
     }
 
@@ -439,29 +436,45 @@ impl Peer {
         shared: &Arc<Shared>,
         incarnation: u64,
         lane: Lane,
-        mut frame: Frame,
+        frame: Frame,
     ) {
+        self.send_if(shared, incarnation, lane, frame, || true);
+    }
+
+    /// Like [`Peer::send`], but returns the frame unless `condition` holds under the lock that orders the link's frames.
+    pub(crate) fn send_if(
+        self: &Arc<Self>,
+        shared: &Arc<Shared>,
+        incarnation: u64,
+        lane: Lane,
+        mut frame: Frame,
+        condition: impl FnOnce() -> bool,
+    ) -> Option<Frame> {
         let io = &self.lanes[lane.index()];
         if lane == Lane::Bulk && io.packs.load(Ordering::Relaxed) {
             let slow = shared.now() < io.slow_until.load(Ordering::Relaxed);
             frame = packed::pack(frame, slow);
         }
         let mut state = self.lock();
+        if !condition() {
+            drop(state);
+            return packed::unpack(frame);
+        }
         if state.link.incarnation() != Some(incarnation) {
             drop(state);
-            return shared.unlinked(Place { node: self.id, incarnation }, lane, frame);
+            shared.unlinked(Place { node: self.id, incarnation }, lane, frame);
+            return None;
         }
         let write = state.link.send(lane, frame).unwrap_or(false);
         if !write && state.link.is_suspended() {
             drop(state);
-            return self.resume(shared);
+            self.resume(shared);
+        } else if write && !state.writing[lane.index()] && !batch::postpone(shared, self, lane) {
+            state.writing[lane.index()] = true;
+            drop(state);
+            self.write(shared, lane, false);
         }
-        if !write || state.writing[lane.index()] || batch::postpone(shared, self, lane) {
-            return;
-        }
-        state.writing[lane.index()] = true;
-        drop(state);
-        self.write(shared, lane, false);
+        None
     }
 
     fn agree(&self, link: &Link) {

@@ -1,5 +1,5 @@
 //! A process sends to where an endpoint was made, also when that has moved on; word of the sender's end goes straight.
-//! So that it does not overtake, the daemon first sends markers along those detours (`core::exchange::routes`).
+//! So that it does not overtake, the daemon first sends markers along those detours (`core::exchange::probes`).
 
 use super::hub::LINGER;
 use crate::core::frame::{Header, Kind};
@@ -38,18 +38,21 @@ impl Detours {
     pub(super) fn settle(&mut self, shared: &Arc<Shared>) {
         let mut open: HashSet<Address> = self.0.drain().map(|(_, to)| to).collect();
         let mut commands = Vec::new();
-        for to in &open {
-            shared.exchange.lock().unwrap().late(to, to.birthplace(), &mut commands);
-        }
+        let exchange = || shared.exchange.lock().unwrap();
+        let start = |to: &Address| exchange().start_probe(*to, to.birthplace(), &mut commands);
+        let probes: Vec<u64> = open.iter().filter_map(start).collect();
         shared.run(commands);
         let until = Instant::now() + LINGER;
         loop {
-            open.retain(|to| shared.exchange.lock().unwrap().is_holding(to));
-            if open.is_empty() || shared.is_closed() || Instant::now() >= until {
-                return;
+            open.retain(|to| exchange().is_holding(to));
+            let has_arrived =
+                open.is_empty() && !probes.iter().any(|it| exchange().is_probing(*it));
+            if has_arrived || shared.is_closed() || Instant::now() >= until {
+                break;
             }
             crate::batch::flush();
             std::thread::sleep(LOOK_AGAIN);
         }
+        probes.into_iter().for_each(|token| exchange().end_probe(token));
     }
 }

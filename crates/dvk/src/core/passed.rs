@@ -5,6 +5,7 @@
 //! passed on, nor for one of an endpoint that was made elsewhere: a passed frame names both behind
 //! its body.
 
+use super::exchange::Key;
 use super::frame::{Frame, Header, Kind};
 use crate::ids::{Address, Lane, NodeId, Place};
 use serde::{Deserialize, Serialize};
@@ -64,6 +65,16 @@ impl Passed {
         let frame = Frame { header: Header { kind, ..header }, body };
         Some(Passed { source: place(0), sender: place(10), frame })
     }
+}
+
+/// The destination of a message, passed on or not. `None` for frames that do not follow a moved endpoint.
+pub(crate) fn destination(frame: &Frame) -> Option<Key> {
+    let kind = match frame.header.kind {
+        Kind::Passed => frame.body.last().copied().and_then(Kind::parse),
+        kind => Some(kind),
+    };
+    matches!(kind, Some(Kind::Post | Kind::Call | Kind::Send | Kind::Notify | Kind::Cancel))
+        .then(|| frame.key())
 }
 
 /// What nodes tell each other about endpoints that move.

@@ -88,6 +88,52 @@ fn move_echo(programs: bool) {
     assert_eq!(executed.lock().unwrap().values().sum::<u64>(), calls);
 }
 
+#[test]
+fn an_endpoint_moves_while_programs_post_to_it_and_close_their_endpoints() {
+    let cluster = Cluster::new(3);
+    let programs = Views::of(&cluster, true);
+    let (seat, received) = (Seat::default(), Arc::new(AtomicU64::new(0)));
+    let serve = {
+        let (seat, received) = (Arc::clone(&seat), Arc::clone(&received));
+        move |endpoint: Endpoint| {
+            let received = Arc::clone(&received);
+            endpoint.set_handler(move |message| {
+                received.fetch_add(1, Ordering::Relaxed);
+                message.reply(Vec::new());
+            });
+            *seat.lock().unwrap() = Some(endpoint);
+        }
+    };
+    for node in 0..3 {
+        let serve = serve.clone();
+        cluster.dc(node).welcome("sink", move |_| Ok(serve.clone())).unwrap();
+    }
+    let server = cluster.dc(1).endpoint().unwrap();
+    let to = server.address();
+    serve(server);
+    let (done, sent) = (AtomicBool::new(false), AtomicU64::new(0));
+    thread::scope(|scope| {
+        for (node, program) in programs.dcs.iter().enumerate() {
+            let (client, done, sent) = (cluster.dc(node).endpoint().unwrap(), &done, &sent);
+            scope.spawn(move || {
+                while !done.load(Ordering::Relaxed) {
+                    let poster = program.endpoint().unwrap();
+                    poster.post_within(Lane::Small, &to, Vec::new(), LONG).unwrap();
+                    poster.close();
+                    client.call(&to, Vec::new(), LONG).unwrap();
+                    sent.fetch_add(2, Ordering::Relaxed);
+                }
+            });
+        }
+        let _done = crate::common::SetAtEnd(&done);
+        for turn in 0..500 {
+            taken(&seat).move_to(turn % 3 + 1, "sink", LONG, Vec::new).unwrap();
+        }
+    });
+    let sent = sent.into_inner();
+    eventually("every message has arrived", || received.load(Ordering::Relaxed) == sent);
+}
+
 /// Counts, and answers every tenth request later, from wherever it is by then.
 #[derive(Default)]
 struct Counter {

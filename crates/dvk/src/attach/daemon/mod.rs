@@ -515,12 +515,26 @@ impl Process {
     }
 }
 
+/// Passes a process's frame to this node's exchange, which forwards it if its destination has moved.
+fn deliver_here(
+    shared: &Arc<Shared>,
+    (node, life): Party,
+    lane: Lane,
+    frame: Frame,
+    commands: &mut Vec<Command<Waiter>>,
+) {
+    let destination = crate::core::passed::destination(&frame);
+    let mut exchange = shared.exchange.lock().unwrap();
+    exchange.remote(node, life, lane, frame, commands);
+    shared.forward_routed(exchange, destination, commands);
+}
+
 /// A frame on its way between two lives, of which one at least is that of a process.
 pub(crate) fn forward(shared: &Arc<Shared>, from: Party, to: Party, lane: Lane, frame: Frame) {
     let own = (shared.config.id, shared.config.incarnation);
     if to == own {
         let mut commands = Vec::new();
-        shared.exchange.lock().unwrap().remote(from.0, from.1, lane, frame, &mut commands);
+        deliver_here(shared, from, lane, frame, &mut commands);
         return shared.run(commands);
     }
     if to.0 == own.0 {
@@ -637,7 +651,7 @@ pub(crate) fn from_node(
     }
     if source == life || belongs(source, life) {
         if destination == own.1 {
-            shared.exchange.lock().unwrap().remote(node, source, lane, frame, commands);
+            deliver_here(shared, (node, source), lane, frame, commands);
         } else {
             relief::note(destination, frame.header.kind);
             forward(shared, (node, source), (own.0, destination), lane, frame);

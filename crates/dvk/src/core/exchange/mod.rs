@@ -14,6 +14,7 @@ mod direct;
 mod endings;
 mod manage;
 mod moving;
+mod probes;
 mod remote;
 mod routes;
 #[cfg(test)]

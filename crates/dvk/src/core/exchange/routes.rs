@@ -8,6 +8,7 @@
 //! newest move known here, another one is sent after it.
 
 use super::moving::MAX_EARLY;
+use super::probes::Probe;
 use super::{Command, Exchange, Key};
 use crate::core::frame::{Frame, Kind, Status};
 use crate::core::inbox::{MessageKind, Waiting};
@@ -59,6 +60,8 @@ pub(super) enum Asked {
     Way(Address),
     /// An endpoint that is about to move.
     Still(Key),
+    /// A probe, which holds no messages.
+    Probe(Probe),
 }
 
 impl<W> Exchange<W> {
@@ -200,17 +203,38 @@ impl<W> Exchange<W> {
             return;
         }
         self.moves.hold(&endpoint);
-        // Whoever is about to send by the old way sees this, see `late`.
+        // Whoever is about to send by the old way sees this, see `reroute` and `late`.
         out.push(Command::Rerouted);
         self.flush(endpoint, via, out);
     }
 
     /// A message for an endpoint was sent to a place after a [`Command::Rerouted`] had come in
     /// between: markers may have overtaken it.
+    ///
+    /// Only for an exchange that forwards no messages, such as that of an attached process. A node's hold could wait for
+    /// another node's hold that waits for it in turn.
     pub fn late(&mut self, endpoint: &Address, via: Place, out: &mut Vec<Command<W>>) {
         let Some(route) = self.moves.routes.get(endpoint) else { return };
         if via != self.place() && (via != route.place || route.hold.is_some()) {
             self.flush_after(*endpoint, via, out);
+        }
+    }
+
+    /// Routes a message again that was not sent, because a [`Command::Rerouted`] came first.
+    pub(crate) fn reroute(
+        &mut self,
+        to: &Address,
+        lane: Lane,
+        frame: Frame,
+        out: &mut Vec<Command<W>>,
+    ) {
+        let own = self.place();
+        let Some(passed) = Passed::unwrap(own, frame) else { return };
+        let source = Key { dc: to.dc, number: passed.frame.header.source };
+        let is_own = passed.sender == own;
+        self.pass(to, lane, passed, out);
+        if is_own && !self.is_holding(to) {
+            self.sent_after_hold(source, self.place_of(to).node, out);
         }
     }
 
@@ -234,7 +258,12 @@ impl<W> Exchange<W> {
             self.release(endpoint, out);
             return;
         }
-        let notice = Notice::Flush { endpoint: Some(endpoint), token, asker: own };
+        self.send_markers(Notice::Flush { endpoint: Some(endpoint), token, asker: own }, via, out);
+    }
+
+    /// Sends a marker on each lane to `via`, which may be this node.
+    pub(super) fn send_markers(&mut self, notice: Notice, via: Place, out: &mut Vec<Command<W>>) {
+        let own = self.place();
         for lane in Lane::ALL {
             if via == own {
                 let passed = Passed { source: own, sender: own, frame: notice.frame() };
@@ -261,6 +290,7 @@ impl<W> Exchange<W> {
                 self.probed(key, by, lane, out);
                 return;
             }
+            Some(Asked::Probe(_)) => return self.probe_answered(token, lane, (epoch, by), out),
             // Of a marker that was sent again.
             None => return,
         };

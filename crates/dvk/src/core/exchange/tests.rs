@@ -5,7 +5,7 @@ use crate::core::frame::{Frame, Header, Kind, Status};
 use crate::core::inbox::{
     From, MAX_NOTIFIERS, MAX_RECEIVERS, MessageKind, WINDOW_BYTES, WINDOW_MESSAGES,
 };
-use crate::core::passed::{Notice, Passed};
+use crate::core::passed::{self, Notice, Passed};
 use crate::core::rights::Permissions;
 use crate::error::{CallError, ReceiveError};
 use crate::ids::{Address, DcId, Lane, NodeId, Place};
@@ -505,4 +505,50 @@ fn words_of_one_loss_may_mix_and_those_of_a_process_are_not_passed_on() {
         let ends = out.iter().filter(|it| matches!(it, Command::Stale(_))).count();
         assert!(ends == 2 || !is_passed_on, "no word is left waiting for another");
     }
+}
+
+/// The destinations of the posts in `commands`.
+fn posts_to(commands: &Commands) -> Vec<u16> {
+    let destination = |command: &Command<_>| match command {
+        Command::Transmit { node, frame, .. } if passed::destination(frame).is_some() => {
+            Some(node.0)
+        }
+        _ => None,
+    };
+    commands.iter().filter_map(destination).collect()
+}
+
+#[test]
+fn a_rerouted_message_waits_for_the_markers_and_takes_the_new_route() {
+    let (mut node, key) = node();
+    let mut out = Vec::new();
+    node.submit(submission(key, remote(2), MessageKind::Post), None, true, &mut out).unwrap();
+    let Some(Command::Transmit { lane, frame, .. }) = out.pop() else { panic!("{out:?}") };
+    let markers = hear_moved(&mut node, remote(2), 3, 1);
+    node.reroute(&remote(2), lane, frame, &mut out);
+    assert!(out.is_empty(), "{out:?}");
+    assert_eq!(posts_to(&answer_markers(&mut node, &markers, 3, 1)), [3]);
+}
+
+#[test]
+fn a_probe_does_not_hold_the_markers_of_another_node() {
+    let (mut node, endpoint) = (node().0, remote(2));
+    node.expect(endpoint, place(2), 1, Permissions::default()).unwrap();
+    hear_moved(&mut node, endpoint, 1, 1);
+    Lane::ALL.into_iter().for_each(|lane| hear_handed(&mut node, endpoint, lane));
+    node.freeze(Key { dc: DC, number: SOURCE }, &mut Vec::new()).unwrap();
+    hear_moved(&mut node, endpoint, 3, 2);
+    node.settle(endpoint, &mut Vec::new());
+
+    // Node 2 holds the probe's markers until its own marker has passed through this node.
+    let mut markers = Vec::new();
+    let probe = node.start_probe(endpoint, place(2), &mut markers).unwrap();
+    let marker = Notice::Flush { endpoint: Some(endpoint), token: 1, asker: place(2) };
+    let forwarded = come(&mut node, 2, marker.frame());
+    assert!(matches!(&forwarded[..], [Command::Transmit { node: NodeId(3), .. }]), "{forwarded:?}");
+
+    let repeated = answer_markers(&mut node, &markers, 2, 1);
+    assert!(node.is_probing(probe), "the markers arrived before the last move");
+    answer_markers(&mut node, &repeated, 3, 2);
+    assert!(!node.is_probing(probe));
 }
