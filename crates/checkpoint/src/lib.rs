@@ -53,7 +53,7 @@ pub use dump::{
 pub use error::{Error, Result};
 pub use exec_call::ExecCall;
 pub use extension::Extension;
-pub use file_ids::is_flag_check;
+pub use file_ids::{announced_call, has_sites, start_node};
 pub use image::{Image, Record};
 pub use page_log::PageLog;
 pub use pause::Pause;

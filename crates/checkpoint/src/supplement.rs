@@ -46,6 +46,8 @@ pub(crate) enum Supplement {
     FileIds(FileIds),
     /// A process outside the tree shares the open file with this index among the external ones.
     SharedExternal(usize),
+    /// See [`crate::start_node`].
+    StartNode(u16),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,6 +122,11 @@ impl Image {
             Supplement::Orphan(orphan) => Some(*orphan),
             _ => None,
         })
+    }
+
+    /// Gives the restored processes a [start node](crate::start_node).
+    pub fn set_start_node(&mut self, node: u16) {
+        self.supplements.push(Supplement::StartNode(node));
     }
 
     /// The keys of the System V segments that its processes have attached.

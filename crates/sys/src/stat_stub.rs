@@ -4,26 +4,39 @@
 //! It translates the device and inode numbers in the result through a hash table. Like the instruction, it changes only
 //! `rax`, `rcx` and `r11`, and uses no stack. Any other system call is made by the original instruction.
 //!
-//! While [`SHARES_FILES`] is set, a call that reads or sets `O_NONBLOCK` is preceded by a *flag check*: a `getppid` with
-//! the same arguments, which the supervisor traps. The stub repeats it after `EINTR`, so the program never sees that.
+//! It *announces* some calls by a `getppid` with the same arguments, which the supervisor traps. The stub repeats that
+//! after `EINTR`, so the program never sees it. While [`SHARES_FILES`] is set, it announces calls that read or set
+//! `O_NONBLOCK`. While [`START_NODE`] is set, it announces calls that start a process or a program, or map code.
 
 use crate::clock_stubs::AREA;
 
 /// The calls whose result is corrected.
 pub const CALLS: [i64; 5] =
     [libc::SYS_stat, libc::SYS_fstat, libc::SYS_lstat, libc::SYS_newfstatat, libc::SYS_statx];
-/// The calls that can be preceded by a flag check.
+/// The calls that can be announced under [`SHARES_FILES`].
 pub const FLAG_CALLS: [i64; 2] = [libc::SYS_fcntl, libc::SYS_ioctl];
-/// The offset in [`code`] from which it only makes flag checks, and reads no table.
-pub const FLAG_CHECKS: u64 = 0x80;
-/// A 32-bit word that enables the flag checks.
+/// The calls that can be announced under [`START_NODE`].
+pub const START_CALLS: [i64; 7] = [
+    libc::SYS_mmap,
+    libc::SYS_clone,
+    libc::SYS_clone3,
+    libc::SYS_fork,
+    libc::SYS_vfork,
+    libc::SYS_execve,
+    libc::SYS_execveat,
+];
+/// The offset in [`code`] from which it only announces calls, and reads no table.
+pub const ANNOUNCEMENTS: u64 = 0x80;
+/// A 32-bit word that enables the announcement of [`FLAG_CALLS`].
 pub const SHARES_FILES: u64 = TABLE + 24;
+/// A 32-bit word that enables the announcement of [`START_CALLS`].
+pub const START_NODE: u64 = TABLE + 28;
 /// The address of [`translation`].
 pub const TRANSLATION: u64 = AREA.start + 0x100;
 /// Holds three words: the table's address, its number of buckets, and its length in bytes.
 pub const TABLE: u64 = AREA.start + 0x600;
 /// The length of [`code`]. Two words must follow it: the addresses of the original instruction and of the next one.
-pub const LENGTH: usize = 0x100;
+pub const LENGTH: usize = 0x200;
 /// The bytes of a table entry. Its words are: the device and the new device; the inode; the new inode; the bits of the
 /// mode to invert; a change time in seconds and nanoseconds; and the time that replaces it.
 /// Probing is linear, does not wrap, and ends at the device 0.
@@ -98,15 +111,19 @@ std::arch::global_asm!(
     "mov [r11 + \\changed + 8], esi",
     "4:",
     ".endm",
-    ".macro dvs_check_flags call",
-    "mov ecx, [{shares_files}]",
-    "jrcxz 33f",
+    // `announced_call` reads the instructions after the `syscall`.
+    ".macro dvs_announce call",
     "32: mov eax, {getppid}",
     "syscall",
     "lea ecx, [rax + {eintr}]",
     "jrcxz 32b",
     "mov eax, \\call",
     "33: jmp qword ptr [rip + 9f]",
+    ".endm",
+    ".macro dvs_check_flags call",
+    "mov ecx, [{shares_files}]",
+    "jrcxz 33f",
+    "dvs_announce \\call",
     ".endm",
     ".pushsection .rodata.dvs_stat_stub, \"a\"",
     ".globl dvs_stat_translation",
@@ -153,7 +170,7 @@ std::arch::global_asm!(
     "jrcxz 7f",
     "lea ecx, [rax - {ioctl}]",
     "jrcxz 8f",
-    "jmp qword ptr [rip + 9f]",
+    "jmp 42f",
     "4: syscall",
     "mov r11, r8",
     "mov rcx, rax",
@@ -171,7 +188,7 @@ std::arch::global_asm!(
     "5: lea eax, [rax + {translation}]",
     "mov rcx, [rip + 9f + 8]",
     "jmp rax",
-    ".org dvs_stat_stub + {flag_checks}, 0xcc",
+    ".org dvs_stat_stub + {announcements}, 0xcc",
     "8: lea ecx, [rsi - {fionbio}]",
     "jrcxz 82f",
     "jmp qword ptr [rip + 9f]",
@@ -182,6 +199,25 @@ std::arch::global_asm!(
     "jmp qword ptr [rip + 9f]",
     "72: dvs_check_flags {fcntl}",
     "82: dvs_check_flags {ioctl}",
+    "42: mov ecx, [{start_node}]",
+    "jrcxz 44f",
+    "lea ecx, [rax - {mmap}]",
+    "jrcxz 43f",
+    "jmp 45f",
+    "43: lea ecx, [rdx - {executable}]",
+    "jrcxz 45f",
+    "lea ecx, [rdx - {executable} - {writable}]",
+    "jrcxz 45f",
+    "44: jmp qword ptr [rip + 9f]",
+    "45:",
+    ".irp number, {mmap}, {clone}, {clone3}, {fork}, {vfork}, {execve}, {execveat}",
+    "lea ecx, [rax - \\number]",
+    "jrcxz 32f",
+    "jmp 46f",
+    "dvs_announce \\number",
+    "46:",
+    ".endr",
+    "jmp qword ptr [rip + 9f]",
     ".org dvs_stat_stub + {length}, 0xcc",
     "9:",
     ".popsection",
@@ -197,7 +233,17 @@ std::arch::global_asm!(
     setfl = const libc::F_SETFL,
     fionbio = const libc::FIONBIO,
     eintr = const libc::EINTR,
-    flag_checks = const FLAG_CHECKS,
+    mmap = const libc::SYS_mmap,
+    clone = const libc::SYS_clone,
+    clone3 = const libc::SYS_clone3,
+    fork = const libc::SYS_fork,
+    vfork = const libc::SYS_vfork,
+    execve = const libc::SYS_execve,
+    execveat = const libc::SYS_execveat,
+    executable = const libc::PROT_READ | libc::PROT_EXEC,
+    writable = const libc::PROT_WRITE,
+    announcements = const ANNOUNCEMENTS,
+    start_node = const START_NODE,
     shares_files = const SHARES_FILES,
     table = const TABLE,
     entry_length = const ENTRY_LENGTH,
@@ -226,9 +272,28 @@ pub fn translation() -> &'static [u8] {
     &dvs_stat_translation
 }
 
+/// The call that a `getppid` in [`code`] announces, from the instructions after it.
+#[must_use]
+pub fn announced_call(instructions: [u8; 10]) -> Option<i64> {
+    let [0x8d, 0x48, _, 0xe3, _, 0xb8, number @ ..] = instructions else { return None };
+    Some(u32::from_le_bytes(number).into())
+}
+
 /// The entry at which the search for a key begins.
 #[must_use]
 pub fn bucket(device: u32, inode: u64, buckets: u32) -> usize {
     let hash = device.wrapping_add(inode as u32).wrapping_mul(HASH_FACTOR);
     ((u64::from(hash) * u64::from(buckets)) >> 32) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_announcement_names_its_call() {
+        let after_syscall = |bytes: &[u8]| bytes.strip_prefix(&[0x0f, 0x05])?.try_into().ok();
+        let calls = code().windows(12).filter_map(after_syscall).filter_map(announced_call);
+        assert_eq!(Vec::from_iter(calls), [&FLAG_CALLS[..], &START_CALLS].concat());
+    }
 }

@@ -5,11 +5,13 @@
 
 mod search;
 mod sites;
+pub mod start_node;
 mod stubs;
 mod table;
 
 pub(crate) use search::Search;
-pub use stubs::is_flag_check;
+pub use search::has_sites;
+pub use stubs::announced_call;
 pub(crate) use stubs::{StatCalls, is_inside_stub};
 
 use crate::Archive;
@@ -160,6 +162,9 @@ impl Translation {
         let shares_files =
             image.supplements.iter().any(|it| matches!(it, Supplement::SharedExternal(_)));
         for supplement in &image.supplements {
+            if let Supplement::StartNode(node) = supplement {
+                tracees.iter().try_for_each(|tracee| start_node::write(tracee, *node))?;
+            }
             let Supplement::StatCalls(index, calls) = supplement else { continue };
             let both = tracees.get(*index).zip(image.processes.get_mut(*index));
             let (tracee, Process { threads, .. }) =

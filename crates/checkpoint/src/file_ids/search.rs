@@ -1,11 +1,13 @@
 //! Searches a process's program and libraries for their [`Site`]s.
 
 use super::sites::{REACH, Site, Text};
+use super::stubs::patched_sites;
 use crate::error::{Result, failed, unsupported};
-use crate::image::{Backing, NamedFile, Space};
+use crate::image::{Backing, Mapping, NamedFile, Space};
 use crate::{Sandbox, tracee};
 use object::elf::{FileHeader64, SHF_EXECINSTR, SectionHeader64};
 use object::{LittleEndian, pod};
+use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::fs::File;
 use std::ops::Range;
@@ -22,40 +24,52 @@ pub(crate) struct Search(Mutex<HashMap<Key, Vec<Site>>>);
 type Key = (Option<u64>, Range<u64>);
 
 impl Search {
-    /// The sites of a process, in ascending order.
+    /// The sites of a process that was never patched, in ascending order.
     pub(super) fn sites(
         &self,
         sandbox: &dyn Sandbox,
         process: u32,
         space: &Space,
     ) -> Result<Vec<Site>> {
-        let (mut known, mut all, mut has_other_code) = (self.0.lock().unwrap(), Vec::new(), false);
-        for mapping in
-            space.mappings.iter().filter(|it| i32::from(it.protection) & libc::PROT_EXEC != 0)
-        {
-            let Backing::File { file, base, shared: false, .. } = &mapping.backing else {
-                has_other_code = true;
-                continue;
-            };
+        let all = self.new_sites(sandbox, process, space)?;
+        if all.is_empty() && code(space).any(|it| file_of(it).is_none()) {
+            return unsupported(
+                "its system calls are outside its program and libraries, as in a packed program, so st_dev would change",
+            );
+        }
+        Ok(all)
+    }
+
+    /// The sites of the files that no restore has patched, in ascending order.
+    pub(super) fn new_sites(
+        &self,
+        sandbox: &dyn Sandbox,
+        process: u32,
+        space: &Space,
+    ) -> Result<Vec<Site>> {
+        let (mut known, mut all) = (self.0.lock().unwrap(), Vec::new());
+        let patched = LazyCell::new(|| {
+            let other = code(space).filter(|it| file_of(it).is_none());
+            Vec::from_iter(other.flat_map(|it| patched_sites(process, it.range.clone())))
+        });
+        for mapping in code(space) {
+            let Some((file, base)) = file_of(mapping) else { continue };
             let key = (file.inode, mapping.range.clone());
             if !known.contains_key(&key) {
-                let mut sites = in_memory(process, &mapping.range)?;
+                let is_patched = patched.iter().any(|site| mapping.range.contains(site));
+                let mut sites =
+                    if is_patched { Vec::new() } else { in_memory(process, &mapping.range)? };
                 // A mapping can hold data too, such as another program.
                 if !sites.is_empty()
                     && let Some(sections) = code_sections(sandbox, process, file)
                 {
                     sites.retain(|site| {
-                        sections.iter().any(|it| it.contains(&site.start().wrapping_sub(*base)))
+                        sections.iter().any(|it| it.contains(&site.start().wrapping_sub(base)))
                     });
                 }
                 known.insert(key.clone(), sites);
             }
             all.extend_from_slice(&known[&key]);
-        }
-        if all.is_empty() && has_other_code {
-            return unsupported(
-                "its system calls are outside its program and libraries, as in a packed program, so st_dev would change",
-            );
         }
         all.sort_by_key(Site::start);
         all.dedup_by_key(|site| site.start());
@@ -63,20 +77,49 @@ impl Search {
     }
 }
 
+fn code(space: &Space) -> impl Iterator<Item = &Mapping> {
+    space.mappings.iter().filter(|it| i32::from(it.protection) & libc::PROT_EXEC != 0)
+}
+
+/// The file and base address of a mapping that can be patched.
+fn file_of(mapping: &Mapping) -> Option<(&NamedFile, u64)> {
+    match &mapping.backing {
+        Backing::File { file, base, shared: false, .. } => Some((file, *base)),
+        _ => None,
+    }
+}
+
+/// Whether a part of a file that `process` is about to map has system calls that a restore would patch. True if it
+/// cannot be read.
+#[must_use]
+pub fn has_sites(process: u32, file: &File, range: &Range<u64>) -> bool {
+    let read = |offset, bytes: &mut [u8]| {
+        tracee::as_file_user(process, || file.read_exact_at(bytes, offset).ok())
+    };
+    // The mapping can extend beyond the end of the file.
+    let size = tracee::as_file_user(process, || file.metadata().ok()).map(|it| it.len());
+    let sites = size.and_then(|size| search(&(range.start..range.end.min(size)), read));
+    sites.is_none_or(|sites| !sites.is_empty())
+}
+
 fn in_memory(process: u32, range: &Range<u64>) -> Result<Vec<Site>> {
-    let (memory, margin) = (tracee::open_memory(process)?, 4 * REACH as u64);
-    let (mut sites, mut bytes) = (Vec::new(), Vec::new());
+    let memory = tracee::open_memory(process)?;
+    let read = |address, bytes: &mut [u8]| {
+        tracee::as_file_user(process, || tracee::read_memory(process, &memory, address, bytes).ok())
+    };
+    search(range, read).ok_or_else(|| failed(format!("cannot read its code at {:#x}", range.start)))
+}
+
+fn search(range: &Range<u64>, read: impl Fn(u64, &mut [u8]) -> Option<()>) -> Option<Vec<Site>> {
+    let (mut sites, mut bytes, margin) = (Vec::new(), Vec::new(), 4 * REACH as u64);
     for start in range.clone().step_by(CHUNK as usize) {
         let address = start.saturating_sub(margin).max(range.start);
         bytes.resize((range.end.min(start + CHUNK + margin) - address) as usize, 0);
-        tracee::as_file_user(process, || {
-            tracee::read_memory(process, &memory, address, &mut bytes).ok()
-        })
-        .ok_or_else(|| failed(format!("cannot read its code at {address:#x}")))?;
+        read(address, &mut bytes)?;
         let first = (start - address) as usize;
         sites.extend(Text { address, bytes: &bytes }.sites(first..first + CHUNK as usize));
     }
-    Ok(sites)
+    Some(sites)
 }
 
 /// The offsets of the executable sections in an ELF file. `None` if they are unknown.

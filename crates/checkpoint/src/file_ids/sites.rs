@@ -1,8 +1,8 @@
-//! Finds the places in machine code that make a system call of the `stat` family, `fcntl` or `ioctl`.
+//! Finds the places in machine code that make a system call which a [stub](dvs_sys::stat_stub) corrects or announces.
 //!
 //! A search starts at an instruction that may load the call's number, and follows the code to a `syscall`.
 
-use dvs_sys::stat_stub::{CALLS, FLAG_CALLS};
+use dvs_sys::stat_stub::{CALLS, FLAG_CALLS, START_CALLS};
 use iced_x86::{Code, Decoder, DecoderOptions, FlowControl, Instruction};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -25,6 +25,9 @@ const WRAPPERS: [&[u8]; 2] = [
 ];
 /// Later versions of Go. Their instructions are shorter than a jump, but nothing branches between them.
 const GO_WRAPPER: &[u8] = &[0x48, 0x89, 0xce, 0x48, 0x89, 0xdf, 0x0f, 0x05];
+
+/// The `clone` of musl: xor eax, eax; mov al, 56
+const MUSL_CLONE: &[u8] = &[0x31, 0xc0, 0xb0, 0x38];
 
 /// Instructions that lead to a `syscall` without a conditional branch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +65,7 @@ impl Text<'_> {
         let mut candidates = BTreeSet::new();
         for call in calls {
             let near = call.saturating_sub(REACH)..self.bytes.len().min(call + REACH);
-            let first_bytes = memchr::memchr2_iter(0xb8, 0x48, &self.bytes[near.clone()]);
+            let first_bytes = memchr::memchr3_iter(0xb8, 0x48, 0x31, &self.bytes[near.clone()]);
             candidates
                 .extend(first_bytes.map(|at| near.start + at).filter(|at| self.loads_number(*at)));
         }
@@ -75,9 +78,11 @@ impl Text<'_> {
             // mov eax, number
             [0xb8, a, b, 0, 0, ..] => {
                 let number = u16::from_le_bytes([*a, *b]).into();
-                CALLS.contains(&number) || FLAG_CALLS.contains(&number)
+                [&CALLS[..], &FLAG_CALLS, &START_CALLS].iter().any(|it| it.contains(&number))
             }
-            rest => WRAPPERS.iter().chain([&GO_WRAPPER]).any(|it| rest.starts_with(it)),
+            rest => {
+                WRAPPERS.iter().chain([&GO_WRAPPER, &MUSL_CLONE]).any(|it| rest.starts_with(it))
+            }
         }
     }
 

@@ -1,6 +1,6 @@
-//! Replaces one instruction before each `stat`, `fcntl` and `ioctl` of a process with a jump to a [stub](dvs_sys::stat_stub).
+//! Replaces one instruction before each system call at a [`Site`] with a jump to a [stub](dvs_sys::stat_stub).
 //!
-//! A later restore finds the stubs as ordinary memory, and only rewrites their table.
+//! A later restore finds the stubs as ordinary memory, rewrites their table, and patches only code that is new.
 
 use super::Search;
 use super::sites::{JUMP_LENGTH, REACH, Site};
@@ -10,13 +10,16 @@ use crate::image::{Space, Thread};
 use crate::proc::{self, Area};
 use crate::tracee::{self, Tracee, is_restarting, syscall};
 use crate::{Sandbox, vdso};
-use dvs_sys::stat_stub::{self, CALLS, FLAG_CHECKS, TABLE, TRANSLATION};
+use dvs_sys::stat_stub::{self, ANNOUNCEMENTS, CALLS, TABLE, TRANSLATION};
 use dvs_sys::{ptrace, task};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 const PAGE: u64 = 0x1000;
-/// The bytes for one site: its instructions up to [`REACH`], the stub, two addresses, and at the end [`MARK`].
-const SLOT: u64 = 0x200;
+/// The bytes for one site: its instructions up to [`REACH`], the stub, two addresses, and at the end the site's
+/// start and [`MARK`].
+const SLOT: u64 = 0x400;
+const JUMP: u8 = 0xe9;
 const MARK: [u8; 8] = *b"dvs-stat";
 /// Sites that are this close to the next one share a mapping of stubs.
 const GROUP_DISTANCE: u64 = 16 << 20;
@@ -30,6 +33,8 @@ pub(crate) enum StatCalls {
     Direct(Vec<Site>),
     /// An earlier restore has redirected them, with this content of [`TABLE`].
     Redirected([u64; 3]),
+    /// The same, with the sites of code that was loaded since.
+    Extended([u64; 3], Vec<Site>),
 }
 
 impl StatCalls {
@@ -46,26 +51,28 @@ impl StatCalls {
         }
         Ok(match words.map(u64::from_le_bytes) {
             [0, ..] => StatCalls::Direct(search.sites(sandbox, process, space)?),
-            header => StatCalls::Redirected(header),
+            header => StatCalls::Extended(header, search.new_sites(sandbox, process, space)?),
         })
     }
 
     /// Redirects the calls of a process that has all its mappings. Returns its former table; it needs a new one.
     pub(super) fn restore(&self, tracee: &Tracee, threads: &mut [Thread]) -> Result<Table> {
         tracee.write(TRANSLATION, stat_stub::translation())?;
-        match self {
-            StatCalls::Direct(sites) => {
-                let is_near = |one: &Site, next: &Site| {
-                    next.start().wrapping_sub(one.start()) < GROUP_DISTANCE
-                };
-                sites.chunk_by(is_near).try_for_each(|group| redirect(tracee, group, threads))?;
-                Ok(Table::default())
-            }
-            StatCalls::Redirected(header @ [address, _, length @ ..=MAX_TABLE_LENGTH]) => {
+        let (header, sites) = match self {
+            StatCalls::Direct(sites) => (None, &sites[..]),
+            StatCalls::Redirected(header) => (Some(header), &[][..]),
+            StatCalls::Extended(header, sites) => (Some(header), &sites[..]),
+        };
+        let is_near =
+            |one: &Site, next: &Site| next.start().wrapping_sub(one.start()) < GROUP_DISTANCE;
+        sites.chunk_by(is_near).try_for_each(|group| redirect(tracee, group, threads))?;
+        match header {
+            None => Ok(Table::default()),
+            Some(header @ [address, _, length @ ..=MAX_TABLE_LENGTH]) => {
                 tracee.write(TABLE, header.map(u64::to_le_bytes).as_flattened())?;
                 Ok(Table::decode(&tracee.read(*address, *length as usize)?))
             }
-            StatCalls::Redirected(_) => Err(failed("its table of inode numbers is damaged")),
+            Some(_) => Err(failed("its table of inode numbers is damaged")),
         }
     }
 }
@@ -90,21 +97,45 @@ pub(super) fn write_table(tracee: &Tracee, table: &Table) -> Result<()> {
 /// Whether a thread at this address may hold a result that its stub has not corrected yet.
 pub(crate) fn is_inside_stub(process: u32, address: u64) -> bool {
     let mut instruction = [0; 2];
-    address % SLOT < REACH as u64 + FLAG_CHECKS
+    address % SLOT < REACH as u64 + ANNOUNCEMENTS
         && is_in_slot(process, address)
         && task::read_memory(process, address, &mut instruction).is_ok()
         && instruction != tracee::SYSCALL_INSTRUCTION
 }
 
-/// Whether a `getppid` at this address is a stub's [flag check](stat_stub).
+/// The call that a `getppid` before this address [announces](stat_stub), if it is a stub's.
 #[must_use]
-pub fn is_flag_check(thread: u32, address: u64) -> bool {
-    address % SLOT >= REACH as u64 + FLAG_CHECKS && is_in_slot(thread, address)
+pub fn announced_call(thread: u32, address: u64) -> Option<i64> {
+    let mut instructions = [0; 10];
+    if address % SLOT < REACH as u64 + ANNOUNCEMENTS || !is_in_slot(thread, address) {
+        return None;
+    }
+    task::read_memory(thread, address, &mut instructions).ok()?;
+    stat_stub::announced_call(instructions)
 }
 
 fn is_in_slot(process: u32, address: u64) -> bool {
-    let mut mark = [0; MARK.len()];
-    task::read_memory(process, (address | (SLOT - 1)) - 7, &mut mark).is_ok() && mark == MARK
+    site_of_slot(process, address).is_some()
+}
+
+/// The start of the site whose slot contains `address`.
+fn site_of_slot(process: u32, address: u64) -> Option<u64> {
+    let mut words = [[0; 8]; 2];
+    task::read_memory(process, (address | (SLOT - 1)) - 15, words.as_flattened_mut()).ok()?;
+    (words[1] == MARK).then_some(u64::from_le_bytes(words[0]))
+}
+
+/// The sites that jump to the stubs in this range. It can hold other code instead.
+pub(super) fn patched_sites(process: u32, range: Range<u64>) -> impl Iterator<Item = u64> {
+    // A library can have been unloaded since.
+    let is_patched = move |site: &u64| {
+        let mut byte = [0];
+        task::read_memory(process, *site, &mut byte).is_ok() && byte == [JUMP]
+    };
+    range
+        .step_by(SLOT as usize)
+        .map_while(move |slot| site_of_slot(process, slot))
+        .filter(is_patched)
 }
 
 fn redirect(tracee: &Tracee, sites: &[Site], threads: &mut [Thread]) -> Result<()> {
@@ -158,9 +189,10 @@ fn encode(site: &Site, slot: u64) -> Option<(Vec<u8>, Vec<u8>)> {
     }
     bytes.extend(stat_stub::code());
     bytes.extend([site.call(), site.call().wrapping_add(2)].into_iter().flat_map(u64::to_le_bytes));
-    bytes.resize(SLOT as usize - MARK.len(), 0xcc);
-    bytes.extend(MARK);
-    let jump = [&[0xe9], &distance.checked_sub(JUMP_LENGTH as i32)?.to_le_bytes()[..]].concat();
+    let trailer = [site.start().to_le_bytes(), MARK].concat();
+    bytes.resize(SLOT as usize - trailer.len(), 0xcc);
+    bytes.extend(trailer);
+    let jump = [&[JUMP], &distance.checked_sub(JUMP_LENGTH as i32)?.to_le_bytes()[..]].concat();
     Some((bytes, jump))
 }
 

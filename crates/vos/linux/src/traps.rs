@@ -12,7 +12,7 @@ pub const TRAPS: [(i64, &str); 45] = [
     (libc::SYS_tkill, "placed programs that suspend themselves"),
     (libc::SYS_tgkill, "placed programs that suspend themselves"),
     (libc::SYS_pidfd_open, "processes of other nodes"),
-    (libc::SYS_getppid, "parents of placed programs; flag checks of moved processes"),
+    (libc::SYS_getppid, "parents of placed programs; announcements of moved processes"),
     (libc::SYS_getpgid, "process groups of placed programs"),
     (libc::SYS_getpgrp, "process groups of placed programs"),
     (libc::SYS_getsid, "sessions of placed programs"),

@@ -160,10 +160,16 @@ struct Tracked {
     stays_until: u64,
     failures: u32,
     is_exempt: bool,
+    /// The balancer has moved it to `node`.
+    is_moved: bool,
 }
 
 impl Tracked {
     fn record(&mut self, node: u16, now: u64, process: Process) {
+        // A process that has been recalled would probably be recalled again.
+        if self.node != node && std::mem::take(&mut self.is_moved) {
+            self.back_off(now);
+        }
         if self.node != node || process.user_time < self.latest().user_time {
             self.history.clear();
         }
@@ -377,7 +383,7 @@ impl Balancer {
         }
         if has_moved {
             (process.node, process.warm_up_end) = (step.to, now + WARM_UP);
-            process.reserved = process.demand();
+            (process.reserved, process.is_moved) = (process.demand(), true);
             process.history.clear();
             process.slow_since = None;
             process.before = (step.cause == Cause::Cpu).then_some((step.from, rate));

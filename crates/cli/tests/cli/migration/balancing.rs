@@ -2,7 +2,7 @@
 
 use super::{Guest, ROUTE};
 use crate::world::cluster::Cluster;
-use crate::world::{World, eventually};
+use crate::world::{Ran, World, eventually, wait};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -72,6 +72,44 @@ fn a_container_with_a_tmpfs_is_not_balanced_and_its_statistics_say_why() {
 fn a_process_that_walks_a_tree_is_not_balanced() {
     needs_python!();
     stays(&[], "walker", "a directory open");
+}
+
+/// Compiles `balanced.c` to `/tmp/balanced`, and runs a script.
+fn run_balanced(compiler: &str, script: &str) -> Ran {
+    let cluster = Cluster::new("3");
+    let script = format!(
+        "{compiler} -o /tmp/balanced balanced.c && cc -DLIBRARY -shared -o /tmp/library.so balanced.c || exit; \
+         echo $$ >pid; {script}; touch stop"
+    );
+    let ran = wait(Guest::start(&cluster, &BALANCED[..4], &script).command);
+    cluster.end();
+    ran
+}
+
+#[test]
+fn new_programs_and_libraries_of_a_balanced_process_see_its_device_numbers() {
+    needs_containers!();
+    let ran = run_balanced("cc", "/tmp/balanced fork vfork spawn exec library");
+    assert_eq!(ran.good(), "fork 0\nvfork 0\nspawn 0\nexec 0\nlibrary 0\n");
+}
+
+#[test]
+fn a_balanced_program_with_musl_returns_to_the_node_where_it_was_placed() {
+    needs_containers!();
+    if !std::path::Path::new("/usr/bin/musl-gcc").exists() {
+        println!("SKIPPED: musl-gcc is not installed");
+        return;
+    }
+    let script = "until [ -e stop ]; do :; done </usr & sleep 1; /tmp/balanced spawn";
+    assert_eq!(run_balanced("musl-gcc -static", script).good(), "spawn 0\n");
+}
+
+#[test]
+fn a_balanced_process_that_cannot_return_for_a_new_program_says_so() {
+    needs_containers!();
+    let ran = run_balanced("cc", "/tmp/balanced stranded");
+    assert_eq!((ran.code, ran.out.as_str()), (0, "stranded 1\n"), "{ran:?}");
+    assert_eq!(ran.err.matches("cannot return to the node where it started").count(), 1, "{ran:?}");
 }
 
 fn has_module(name: &str) -> bool {

@@ -29,6 +29,8 @@ pub(super) struct Job {
     pub(super) ignores_cpu: AtomicBool,
     /// Nobody has asked for it, so it must not stall the process for long, or relay its connections.
     pub(super) is_balancing: AtomicBool,
+    /// It takes a balanced process towards its start node.
+    pub(super) is_return: AtomicBool,
 }
 
 impl Job {
@@ -309,10 +311,12 @@ impl Personality {
         is_whole: bool,
     ) -> Result<(), Refusal> {
         let before = job.status.lock().unwrap().clone();
-        if let (MigrationRequest::Start { pid, to, tree }, true) =
-            (request, job.ignores_cpu.load(Relaxed))
-        {
-            request = MigrationRequest::StartOnAnyCpu { pid, to, tree };
+        if let MigrationRequest::Start { pid, to, tree } = request {
+            if job.ignores_cpu.load(Relaxed) {
+                request = MigrationRequest::StartOnAnyCpu { pid, to, tree };
+            } else if job.is_balancing.load(Relaxed) {
+                request = MigrationRequest::Balance { pid, to };
+            }
         }
         loop {
             let bytes = encode(&Request::Migrate(request)).unwrap_or_default();

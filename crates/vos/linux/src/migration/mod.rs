@@ -12,7 +12,7 @@
 //! | `placeholder` | Starts the idle process that a copy is built in |
 //! | `evacuation` | Empties a node |
 //! | `pins` | Which processes the balancer must leave alone |
-//! | `tmpfs`, `ipc`, `recall`, `shared_flags` | Keep a process with, or return it to, what only one node has |
+//! | `tmpfs`, `ipc`, `recall`, `shared_flags`, `start_node` | Keep a process with, or return it to, what only one node has |
 //! | `fifos` | Connects named FIFOs from the first move on |
 //! | `queues` | Forwards waiting connections and datagrams |
 //! | `history` | Start times and CPU usage from before a move |
@@ -48,6 +48,7 @@ mod sandbox;
 mod shared_files;
 mod shared_flags;
 mod source;
+mod start_node;
 mod stored_files;
 mod tmpfs;
 

@@ -37,7 +37,7 @@ impl SharedFlags {
     }
 }
 
-/// Whether the call after a flag check changes `O_NONBLOCK` on a descriptor with these flags.
+/// Whether an announced call changes `O_NONBLOCK` on a descriptor with these flags.
 fn changes_flag(call: &Notification, flags: i32) -> bool {
     let ([_, command, argument, ..], mut word) = (call.arguments, [0; 4]);
     let wanted = match command as i32 {
@@ -64,7 +64,7 @@ impl Personality {
         relayed.or_else(|| files.iter().find(|it| it.is((inode, flags))))?.rejoin(self, flags)
     }
 
-    /// Answers a [flag check](dvs_sys::stat_stub). The caller first returns to its origin if its call is about a shared
+    /// Answers an [announcement](dvs_sys::stat_stub). The caller first returns to its origin if its call is about a shared
     /// file, and it or the origin changes the flag.
     pub(crate) fn check_flags(self: &Arc<Self>, call: &Notification) {
         if let Some((pid, origin, flags)) = self.shared_file_of(call)

@@ -319,6 +319,9 @@ impl Leg<'_> {
         self.status = TaskStatus::read(process)?;
         let mut image = frozen.dump(dumper, self.link)?;
         personality.save_history(process, std::mem::take(&mut self.start_times), &mut image);
+        if let Some(node) = personality.next_start_node(self.link.job, process, self.link.to) {
+            image.set_start_node(node);
+        }
         let files = frozen.externals()?;
         let is_file = |file: &&External| {
             file.path.starts_with(b"/")

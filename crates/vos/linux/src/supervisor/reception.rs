@@ -1,10 +1,12 @@
 //! Receiving trapped calls: one thread waits, the others work or wait for their turn.
 
 use super::Personality;
+use dvs_checkpoint::announced_call;
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::error::SysError;
 use dvs_sys::poll::EventFd;
 use dvs_sys::seccomp::{Notification, Reception as Received};
+use dvs_sys::stat_stub::FLAG_CALLS;
 use dvs_sys::task::TaskStatus;
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -183,7 +185,13 @@ impl Personality {
             libc::SYS_pidfd_send_signal => return self.pidfd_signal_at_once(call),
             libc::SYS_pidfd_open => return self.pidfd_open_at_once(call),
             libc::SYS_rt_sigqueueinfo => return self.queue_at_once(call),
-            libc::SYS_getppid if is_flag_check(call) => return self.check_flags_at_once(call),
+            libc::SYS_getppid if let Some(number) = announced_call(call.pid, call.instruction) => {
+                return if FLAG_CALLS.contains(&number) {
+                    self.check_flags_at_once(call)
+                } else {
+                    self.check_start_at_once(call, number)
+                };
+            }
             libc::SYS_getppid
             | libc::SYS_getpgid
             | libc::SYS_getpgrp
@@ -232,7 +240,13 @@ impl Personality {
             libc::SYS_pidfd_send_signal => self.pidfd_signal(call),
             libc::SYS_pidfd_open => self.pidfd_open(call),
             libc::SYS_rt_sigqueueinfo => self.queue(call),
-            libc::SYS_getppid if is_flag_check(call) => self.check_flags(call),
+            libc::SYS_getppid if let Some(number) = announced_call(call.pid, call.instruction) => {
+                if FLAG_CALLS.contains(&number) {
+                    self.check_flags(call);
+                } else {
+                    self.check_start(call, number);
+                }
+            }
             libc::SYS_getppid
             | libc::SYS_getpgid
             | libc::SYS_getpgrp
@@ -257,9 +271,4 @@ impl Personality {
             _ => self.shared(call),
         }
     }
-}
-
-fn is_flag_check(call: &Notification) -> bool {
-    [libc::F_GETFL, libc::F_SETFL, libc::FIONBIO as i32].contains(&(call.arguments[1] as i32))
-        && dvs_checkpoint::is_flag_check(call.pid, call.instruction)
 }
