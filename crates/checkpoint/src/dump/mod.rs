@@ -16,7 +16,7 @@ pub use sockets::StreamEnd;
 
 use crate::error::{Error, Result, busy, unsupported};
 use crate::extension::Instruction;
-use crate::file_ids::{FileIds, Search, StatCalls};
+use crate::file_ids::{FileIds, Search, StatCalls, is_past_announcement};
 use crate::image::{Image, MAX_PROCESSES, PendingSignal, Record, Timer};
 use crate::page_log::{LastRound, LoggedPages, PageLog};
 use crate::proc::{self, Mounts};
@@ -526,6 +526,14 @@ impl Frozen {
     #[must_use]
     pub fn contested_socket(&self) -> Option<i32> {
         self.opens.iter().find(|open| open.is_contested).map(Open::number)
+    }
+
+    /// Whether a thread may be about to run new code, too late for a return to its [start node](crate::start_node).
+    #[must_use]
+    pub fn is_starting_code(&self) -> bool {
+        self.tracees.iter().any(|tracee| {
+            tracee.threads.iter().any(|it| is_past_announcement(tracee.pid, &it.registers))
+        })
     }
 
     /// Changes which sockets [`Frozen::check_quiet`] leaves to the caller.

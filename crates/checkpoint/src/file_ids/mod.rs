@@ -12,7 +12,7 @@ mod table;
 pub(crate) use search::Search;
 pub use search::has_sites;
 pub use stubs::announced_call;
-pub(crate) use stubs::{StatCalls, is_inside_stub};
+pub(crate) use stubs::{StatCalls, is_inside_stub, is_past_announcement};
 
 use crate::Archive;
 use crate::error::{Result, failed, unsupported};

@@ -16,6 +16,8 @@ use std::sync::Mutex;
 
 /// Bytes that are read at once.
 const CHUNK: u64 = 1 << 20;
+/// The most bytes that [`has_sites`] reads.
+const MAX_SEARCHED_FILE: u64 = 1 << 30;
 
 /// The results of earlier searches, by inode and addresses. They keep the search out of the freeze.
 #[derive(Default)]
@@ -90,16 +92,24 @@ fn file_of(mapping: &Mapping) -> Option<(&NamedFile, u64)> {
 }
 
 /// Whether a part of a file that `process` is about to map has system calls that a restore would patch. True if it
-/// cannot be read.
+/// is too large or cannot be read.
 #[must_use]
 pub fn has_sites(process: u32, file: &File, range: &Range<u64>) -> bool {
-    let read = |offset, bytes: &mut [u8]| {
-        tracee::as_file_user(process, || file.read_exact_at(bytes, offset).ok())
+    let read = |mut offset, mut bytes: &mut [u8]| {
+        while !bytes.is_empty() {
+            let length = tracee::as_file_user(process, || file.read_at(bytes, offset).ok())?;
+            // The mapping can extend beyond the end of the file.
+            if length == 0 {
+                break;
+            }
+            (offset, bytes) = (offset + length as u64, &mut bytes[length..]);
+        }
+        bytes.fill(0);
+        Some(())
     };
-    // The mapping can extend beyond the end of the file.
-    let size = tracee::as_file_user(process, || file.metadata().ok()).map(|it| it.len());
-    let sites = size.and_then(|size| search(&(range.start..range.end.min(size)), read));
-    sites.is_none_or(|sites| !sites.is_empty())
+    range.end - range.start > MAX_SEARCHED_FILE
+        || i64::try_from(range.end).is_err()
+        || search(range, read).is_none_or(|sites| !sites.is_empty())
 }
 
 fn in_memory(process: u32, range: &Range<u64>) -> Result<Vec<Site>> {

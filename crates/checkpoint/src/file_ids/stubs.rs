@@ -10,7 +10,7 @@ use crate::image::{Space, Thread};
 use crate::proc::{self, Area};
 use crate::tracee::{self, Tracee, is_restarting, syscall};
 use crate::{Sandbox, vdso};
-use dvs_sys::stat_stub::{self, ANNOUNCEMENTS, CALLS, TABLE, TRANSLATION};
+use dvs_sys::stat_stub::{self, ANNOUNCEMENTS, CALLS, START_CALLS, TABLE, TRANSLATION};
 use dvs_sys::{ptrace, task};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -96,18 +96,36 @@ pub(super) fn write_table(tracee: &Tracee, table: &Table) -> Result<()> {
 
 /// Whether a thread at this address may hold a result that its stub has not corrected yet.
 pub(crate) fn is_inside_stub(process: u32, address: u64) -> bool {
-    let mut instruction = [0; 2];
     address % SLOT < REACH as u64 + ANNOUNCEMENTS
         && is_in_slot(process, address)
-        && task::read_memory(process, address, &mut instruction).is_ok()
-        && instruction != tracee::SYSCALL_INSTRUCTION
+        && !is_syscall(process, address)
+}
+
+/// Whether a stopped thread may make one of the [`START_CALLS`] without another announcement.
+pub(crate) fn is_past_announcement(process: u32, registers: &ptrace::Registers) -> bool {
+    let is_start = |number: u64| START_CALLS.contains(&number.cast_signed());
+    if is_restarting(registers) {
+        return is_start(registers.orig_rax);
+    }
+    is_start(registers.rax) && is_syscall(process, registers.rip)
+        || is_in_announcements(process, registers.rip)
+}
+
+fn is_syscall(process: u32, address: u64) -> bool {
+    let mut instruction = [0; 2];
+    task::read_memory(process, address, &mut instruction).is_ok()
+        && instruction == tracee::SYSCALL_INSTRUCTION
+}
+
+fn is_in_announcements(process: u32, address: u64) -> bool {
+    address % SLOT >= REACH as u64 + ANNOUNCEMENTS && is_in_slot(process, address)
 }
 
 /// The call that a `getppid` before this address [announces](stat_stub), if it is a stub's.
 #[must_use]
 pub fn announced_call(thread: u32, address: u64) -> Option<i64> {
     let mut instructions = [0; 10];
-    if address % SLOT < REACH as u64 + ANNOUNCEMENTS || !is_in_slot(thread, address) {
+    if !is_in_announcements(thread, address) {
         return None;
     }
     task::read_memory(thread, address, &mut instructions).ok()?;

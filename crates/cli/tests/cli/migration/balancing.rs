@@ -100,8 +100,7 @@ fn a_balanced_program_with_musl_returns_to_the_node_where_it_was_placed() {
         println!("SKIPPED: musl-gcc is not installed");
         return;
     }
-    let script = "until [ -e stop ]; do :; done </usr & sleep 1; /tmp/balanced spawn";
-    assert_eq!(run_balanced("musl-gcc -static", script).good(), "spawn 0\n");
+    assert_eq!(run_balanced("musl-gcc -static", "/tmp/balanced placed").good(), "spawn 0\n");
 }
 
 #[test]

@@ -298,6 +298,9 @@ impl Leg<'_> {
                         "descriptor {number} is a socket from which another process may read too"
                     )));
                 }
+                if self.link.job.is_balancing.load(Relaxed) && frozen.is_starting_code() {
+                    return Err(Error::Busy("it is starting a process or mapping memory".into()));
+                }
                 frozen.allow(self.queues);
                 self.exports.check_frozen(&frozen.externals()?)?;
                 Ok(frozen)

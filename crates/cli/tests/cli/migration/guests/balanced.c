@@ -1,5 +1,6 @@
 // balanced KIND...: a worker for each kind works until the balancer has moved it, and then runs new code in that way.
 // The new code must see the device number that the worker began with. A single worker is the process itself.
+// `balanced placed` runs `balanced spawn` as a placed program.
 // With -DLIBRARY this is the library that the kind `library` loads from /tmp/library.so.
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -51,7 +52,10 @@ static void work_until_moved(dev_t first) {
 // Overloads this node until `stop` exists. The balancer leaves a process with an open directory alone.
 static void overload(void) {
     if (fork() == 0) {
-        if (fork() == 0 && opendir("/usr") && (fork(), 1)) {
+        // A placed program cannot move while it shares its input.
+        close(STDIN_FILENO);
+        if (setsid() > 0 && fork() == 0 && opendir("/usr")) {
+            fork();
             while (access("stop", F_OK) != 0) compute();
         }
         _exit(0);
@@ -71,6 +75,8 @@ static int work(char *program, const char *kind) {
     snprintf(wanted, sizeof wanted, "%lu", (unsigned long)first);
     work_until_moved(first);
     if (strcmp(kind, "library") == 0) {
+        // A library without system calls of its own needs no return.
+        if (!dlopen("libm.so.6", RTLD_NOW) || device_of_node() == first) return 1;
         void *library = dlopen("/tmp/library.so", RTLD_NOW);
         dev_t (*other)(void) = (dev_t (*)(void))dlsym(library, "device_without_libc");
         if (other() != first) return 1;
@@ -92,8 +98,27 @@ static int work(char *program, const char *kind) {
     return has_failed(child);
 }
 
+// Starts the program until it runs on another node.
+static int run_placed(char *program) {
+    char origin[32];
+    snprintf(origin, sizeof origin, "%lu", (unsigned long)device());
+    overload();
+    for (;;) {
+        usleep(200000);
+        pid_t child = fork();
+        if (child == 0) _exit(execl(program, program, "placed", origin, NULL));
+        if (!has_failed(child)) return 0;
+    }
+}
+
 int main(int count, char **arguments) {
     if (strcmp(arguments[1], "check") == 0) return device() != strtoul(arguments[2], NULL, 10);
+    if (strcmp(arguments[1], "placed") == 0) {
+        if (count == 2) return run_placed(arguments[0]);
+        if (device() == strtoul(arguments[2], NULL, 10)) return 1;
+        count = 2;
+        arguments[1] = "spawn";
+    }
     overload();
     if (count == 2) {
         printf("%s %d\n", arguments[1], work(arguments[0], arguments[1]));
