@@ -7,7 +7,6 @@ use crate::image::{Backing, Mapping, NamedFile, Space};
 use crate::{Sandbox, tracee};
 use object::elf::{FileHeader64, SHF_EXECINSTR, SectionHeader64};
 use object::{LittleEndian, pod};
-use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::fs::File;
 use std::ops::Range;
@@ -34,7 +33,8 @@ impl Search {
         space: &Space,
     ) -> Result<Vec<Site>> {
         let all = self.new_sites(sandbox, process, space)?;
-        if all.is_empty() && code(space).any(|it| file_of(it).is_none()) {
+        // An unpacker has calls that map its program.
+        if all.iter().all(|it| it.is_start_call) && code(space).any(|it| file_of(it).is_none()) {
             return unsupported(
                 "its system calls are outside its program and libraries, as in a packed program, so st_dev would change",
             );
@@ -50,17 +50,15 @@ impl Search {
         space: &Space,
     ) -> Result<Vec<Site>> {
         let (mut known, mut all) = (self.0.lock().unwrap(), Vec::new());
-        let patched = LazyCell::new(|| {
-            let other = code(space).filter(|it| file_of(it).is_none());
-            Vec::from_iter(other.flat_map(|it| patched_sites(process, it.range.clone())))
-        });
-        for mapping in code(space) {
+        // Not cached: processes of one tree can have the same mapping, and differ in this.
+        let other = code(space).filter(|it| file_of(it).is_none());
+        let patched = Vec::from_iter(other.flat_map(|it| patched_sites(process, it.range.clone())));
+        for mapping in code(space).filter(|it| !patched.iter().any(|site| it.range.contains(site)))
+        {
             let Some((file, base)) = file_of(mapping) else { continue };
             let key = (file.inode, mapping.range.clone());
             if !known.contains_key(&key) {
-                let is_patched = patched.iter().any(|site| mapping.range.contains(site));
-                let mut sites =
-                    if is_patched { Vec::new() } else { in_memory(process, &mapping.range)? };
+                let mut sites = in_memory(process, &mapping.range)?;
                 // A mapping can hold data too, such as another program.
                 if !sites.is_empty()
                     && let Some(sections) = code_sections(sandbox, process, file)

@@ -26,9 +26,6 @@ const WRAPPERS: [&[u8]; 2] = [
 /// Later versions of Go. Their instructions are shorter than a jump, but nothing branches between them.
 const GO_WRAPPER: &[u8] = &[0x48, 0x89, 0xce, 0x48, 0x89, 0xdf, 0x0f, 0x05];
 
-/// The `clone` of musl: xor eax, eax; mov al, 56
-const MUSL_CLONE: &[u8] = &[0x31, 0xc0, 0xb0, 0x38];
-
 /// Instructions that lead to a `syscall` without a conditional branch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Site {
@@ -38,6 +35,9 @@ pub(crate) struct Site {
     pub(super) addresses: Vec<(u64, u8)>,
     /// The offset of the first instruction's displacement, if that is relative to its address.
     pub(super) displacement: Option<u8>,
+    /// The search has seen that it makes one of the [`START_CALLS`].
+    #[serde(skip)]
+    pub(super) is_start_call: bool,
 }
 
 impl Site {
@@ -74,15 +74,22 @@ impl Text<'_> {
     }
 
     fn loads_number(&self, at: usize) -> bool {
-        match &self.bytes[at..] {
-            // mov eax, number
-            [0xb8, a, b, 0, 0, ..] => {
-                let number = u16::from_le_bytes([*a, *b]).into();
+        match self.constant(at) {
+            Some(number) => {
                 [&CALLS[..], &FLAG_CALLS, &START_CALLS].iter().any(|it| it.contains(&number))
             }
-            rest => {
-                WRAPPERS.iter().chain([&GO_WRAPPER, &MUSL_CLONE]).any(|it| rest.starts_with(it))
-            }
+            None => WRAPPERS.iter().chain([&GO_WRAPPER]).any(|it| self.bytes[at..].starts_with(it)),
+        }
+    }
+
+    /// The number that the code at this offset loads into `eax`.
+    fn constant(&self, at: usize) -> Option<i64> {
+        match self.bytes[at..] {
+            // mov eax, number
+            [0xb8, a, b, 0, 0, ..] => Some(u16::from_le_bytes([a, b]).into()),
+            // The `clone` of musl: xor eax, eax; mov al, number
+            [0x31, 0xc0, 0xb0, number, ..] => Some(number.into()),
+            _ => None,
         }
     }
 
@@ -141,7 +148,8 @@ impl Text<'_> {
         let first = decoder.decode();
         let displacement = decoder.get_constant_offsets(&first).displacement_offset() as u8;
         let displacement = first.is_ip_rel_memory_operand().then_some(displacement);
-        Some(Site { code: code.into(), addresses, displacement })
+        let is_start_call = self.constant(at).is_some_and(|it| START_CALLS.contains(&it));
+        Some(Site { code: code.into(), addresses, displacement, is_start_call })
     }
 }
 

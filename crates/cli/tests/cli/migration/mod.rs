@@ -88,10 +88,14 @@ impl<'a> Guest<'a> {
         let mut reports = Vec::new();
         for node in route {
             self.await_progress();
+            let cpu_time = |row: &Value| row["cpu_seconds"].as_f64().unwrap();
+            let before = self.row();
             let ran = self.migrate(node, &[&["--json"], options].concat());
             assert_eq!(ran.code, 0, "{ran:?} after {reports:?}; the guest: {:?}", self.finish());
             println!("{}", ran.out.split_whitespace().collect::<String>());
-            assert_eq!(self.row()["node"], *node);
+            let after = self.row();
+            assert_eq!(after["node"], *node);
+            assert!(cpu_time(&after) >= cpu_time(&before), "{before} {after}");
             reports.push(ran.json());
         }
         self.await_progress();

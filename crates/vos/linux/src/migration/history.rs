@@ -1,6 +1,6 @@
 //! The start time and CPU usage of restored processes. The kernel counts both anew, and cannot be told otherwise.
 //!
-//! `getrusage`, `times` and `/proc/PID/stat` add what is recorded here. All values are in clock ticks.
+//! `getrusage`, `times`, `/proc/PID/stat` and `dvs ps` add what is recorded here. All values are in clock ticks.
 
 use crate::Personality;
 use crate::messages::{Answer, Manner};

@@ -60,24 +60,24 @@ impl Personality {
         };
         let (process, pid) = (status.process, status.inner_process());
         let to = self.bodies.lock().unwrap().by_pid(pid).map_or(start, |body| body.key.home);
-        let is_refused = Arc::new(AtomicBool::new(false));
-        let (this, refused) = (Arc::clone(self), Arc::clone(&is_refused));
+        let has_tried = Arc::new(AtomicBool::new(false));
+        let (this, tried, thread) = (Arc::clone(self), Arc::clone(&has_tried), call.pid);
         let recall = move || {
             let job = Job::default();
             job.is_return.store(true, Relaxed);
+            let outcome = this.run_job(&job, pid, to, true);
             // Another thread's recall may have been first.
-            if let Err(Refusal::Unsupported(reason) | Refusal::Failed(reason)) =
-                this.run_job(&job, pid, to, true)
-                && !this.is_being_migrated(process)
-                && start_node::read(process).is_some()
-            {
-                refused.store(true, Relaxed);
-                stay(&status, &reason);
+            if !this.is_being_migrated(process) {
+                tried.store(true, Relaxed);
+                if let Some(refusal) = outcome.err().filter(|_| start_node::read(thread).is_some())
+                {
+                    stay(thread, &status, &refusal);
+                }
             }
         };
         if !self.hold_during_recall(call, process, recall) {
-            // Unless the return was refused, the call has only waited for another move.
-            let _ = if is_refused.load(Relaxed) {
+            // A call that has only waited for another move is repeated.
+            let _ = if has_tried.load(Relaxed) {
                 self.listener.answer(call.id, 0)
             } else {
                 self.listener.fail(call.id, libc::EINTR)
@@ -103,13 +103,17 @@ impl Personality {
 }
 
 /// Ends the announcements of a process whose return is refused, and reports that on its standard error.
-fn stay(status: &TaskStatus, reason: &str) {
+fn stay(thread: u32, status: &TaskStatus, refusal: &Refusal) {
+    let reason = match refusal {
+        Refusal::Unsupported(reason) | Refusal::Failed(reason) => reason,
+        Refusal::NoProcess | Refusal::NoMigration => "it was not found",
+    };
     let line = format!(
         "process {} cannot return to the node where it started: {reason}; its programs see other device numbers; \
-         run with --no-balance",
+         run with --place home",
         status.inner_process()
     );
     log::warn!("{line}");
-    let _ = start_node::clear(status.process);
+    let _ = start_node::clear(thread);
     crate::supervisor::shared::tell(status, format!("dvs: {line}\n"));
 }

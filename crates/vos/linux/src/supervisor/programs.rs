@@ -265,13 +265,17 @@ impl Personality {
                 .unwrap_or(0),
         };
         let place = home.map_or_else(|| Place::Here(self.counters.reason(process)), Place::From);
+        let before_moves = self.migrations.histories.get(process).unwrap_or_default().own;
+        let (user, system) = crate::migration::history::sum(stat.cpu, before_moves);
         Some(ProcessInfo {
             pid,
             parent,
             user: self.baseline().map_or(status.uids[0], |baseline| baseline.user(status.uids[0])),
             node: self.config.node,
             state: char::from(stat.state),
-            cpu: (stat.cpu.0 + stat.cpu.1) * (1_000_000 / dvs_sys::task::TICKS_PER_SECOND),
+            cpu: user
+                .saturating_add(system)
+                .saturating_mul(1_000_000 / dvs_sys::task::TICKS_PER_SECOND),
             command: command(process, &status),
             place,
         })

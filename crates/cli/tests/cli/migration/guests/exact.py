@@ -323,6 +323,30 @@ def a_library_that_makes_its_own_stat_call_sees_the_same_device():
         same((library.own_stat(b'/', found), found[0]), (0, device))
     spawn(child)[1]()
 
+    def child_that_has_moved():
+        move()
+        move('n1')
+        child()
+    spawn(child_that_has_moved)[1]()
+
+
+@check
+def a_tree_keeps_its_device_if_only_one_process_has_moved_before():
+    def keeps_device(until):
+        device = os.stat('/').st_dev
+        until()
+        same(os.stat('/').st_dev, device)
+
+    def parent():
+        reader, writer = os.pipe()
+        pid, wait = spawn(lambda: keeps_device(lambda: os.read(reader, 1)))
+        for node in 'n2', 'n1':
+            move(node, pid)
+        keeps_device(lambda: move('n2 --tree'))
+        os.write(writer, b'.')
+        wait()
+    spawn(parent)[1]()
+
 
 @check
 def a_client_that_waits_for_room_in_a_queue_follows_the_listener():
