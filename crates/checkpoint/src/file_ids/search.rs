@@ -1,7 +1,6 @@
 //! Searches a process's program and libraries for their [`Site`]s.
 
 use super::sites::{REACH, Site, Text};
-use super::stubs::patched_sites;
 use crate::error::{Result, failed, unsupported};
 use crate::image::{Backing, Mapping, NamedFile, Space};
 use crate::{Sandbox, tracee};
@@ -32,7 +31,7 @@ impl Search {
         process: u32,
         space: &Space,
     ) -> Result<Vec<Site>> {
-        let all = self.new_sites(sandbox, process, space)?;
+        let all = self.new_sites(sandbox, process, space, &[])?;
         // An unpacker has calls that map its program.
         if all.iter().all(|it| it.is_start_call) && code(space).any(|it| file_of(it).is_none()) {
             return unsupported(
@@ -42,17 +41,16 @@ impl Search {
         Ok(all)
     }
 
-    /// The sites of the files that no restore has patched, in ascending order.
+    /// The sites of the mappings that contain none of the `patched` addresses, in ascending order.
     pub(super) fn new_sites(
         &self,
         sandbox: &dyn Sandbox,
         process: u32,
         space: &Space,
+        patched: &[u64],
     ) -> Result<Vec<Site>> {
         let (mut known, mut all) = (self.0.lock().unwrap(), Vec::new());
-        // Not cached: processes of one tree can have the same mapping, and differ in this.
-        let other = code(space).filter(|it| file_of(it).is_none());
-        let patched = Vec::from_iter(other.flat_map(|it| patched_sites(process, it.range.clone())));
+        // The cache holds only unpatched code, because the processes of a tree can differ in what is patched.
         for mapping in code(space).filter(|it| !patched.iter().any(|site| it.range.contains(site)))
         {
             let Some((file, base)) = file_of(mapping) else { continue };

@@ -13,12 +13,15 @@ use crate::{Sandbox, vdso};
 use dvs_sys::stat_stub::{self, ANNOUNCEMENTS, CALLS, START_CALLS, TABLE, TRANSLATION};
 use dvs_sys::{ptrace, task};
 use serde::{Deserialize, Serialize};
-use std::ops::Range;
 
 const PAGE: u64 = 0x1000;
-/// The bytes for one site: its instructions up to [`REACH`], the stub, two addresses, and at the end the site's
-/// start and [`MARK`].
+/// The bytes for one site: its instructions up to [`REACH`], the stub, two addresses, and at the end the address
+/// of the previous slot, the site's start and [`MARK`].
 const SLOT: u64 = 0x400;
+/// Holds the address of the newest slot.
+const LAST_SLOT: u64 = TABLE + 32;
+/// Ends the walk through a list of slots that the process has damaged.
+const MAX_SLOTS: usize = 1 << 16;
 const JUMP: u8 = 0xe9;
 const MARK: [u8; 8] = *b"dvs-stat";
 /// Sites that are this close to the next one share a mapping of stubs.
@@ -33,8 +36,8 @@ pub(crate) enum StatCalls {
     Direct(Vec<Site>),
     /// An earlier restore has redirected them, with this content of [`TABLE`].
     Redirected([u64; 3]),
-    /// The same, with the sites of code that was loaded since.
-    Extended([u64; 3], Vec<Site>),
+    /// The same, with the content of [`LAST_SLOT`] and the sites of code that was loaded since.
+    Extended([u64; 3], u64, Vec<Site>),
 }
 
 impl StatCalls {
@@ -44,28 +47,35 @@ impl StatCalls {
         process: u32,
         space: &Space,
     ) -> Result<StatCalls> {
-        let mut words = [[0; 8]; 3];
+        let mut words = [[0; 8]; 5];
         if space.identity.vdso.is_redirected() {
             let memory = tracee::open_memory(process)?;
             tracee::read_memory(process, &memory, TABLE, words.as_flattened_mut())?;
         }
         Ok(match words.map(u64::from_le_bytes) {
             [0, ..] => StatCalls::Direct(search.sites(sandbox, process, space)?),
-            header => StatCalls::Extended(header, search.new_sites(sandbox, process, space)?),
+            [header @ .., _, last_slot] => {
+                let patched = patched_sites(process, last_slot);
+                let sites = search.new_sites(sandbox, process, space, &patched)?;
+                StatCalls::Extended(header, last_slot, sites)
+            }
         })
     }
 
     /// Redirects the calls of a process that has all its mappings. Returns its former table; it needs a new one.
     pub(super) fn restore(&self, tracee: &Tracee, threads: &mut [Thread]) -> Result<Table> {
         tracee.write(TRANSLATION, stat_stub::translation())?;
-        let (header, sites) = match self {
-            StatCalls::Direct(sites) => (None, &sites[..]),
-            StatCalls::Redirected(header) => (Some(header), &[][..]),
-            StatCalls::Extended(header, sites) => (Some(header), &sites[..]),
+        let (header, last_slot, sites) = match self {
+            StatCalls::Direct(sites) => (None, 0, &sites[..]),
+            StatCalls::Redirected(header) => (Some(header), 0, &[][..]),
+            StatCalls::Extended(header, last_slot, sites) => (Some(header), *last_slot, &sites[..]),
         };
         let is_near =
             |one: &Site, next: &Site| next.start().wrapping_sub(one.start()) < GROUP_DISTANCE;
-        sites.chunk_by(is_near).try_for_each(|group| redirect(tracee, group, threads))?;
+        let last_slot = sites
+            .chunk_by(is_near)
+            .try_fold(last_slot, |previous, group| redirect(tracee, group, previous, threads))?;
+        tracee.write(LAST_SLOT, &last_slot.to_le_bytes())?;
         match header {
             None => Ok(Table::default()),
             Some(header @ [address, _, length @ ..=MAX_TABLE_LENGTH]) => {
@@ -133,37 +143,42 @@ pub fn announced_call(thread: u32, address: u64) -> Option<i64> {
 }
 
 fn is_in_slot(process: u32, address: u64) -> bool {
-    site_of_slot(process, address).is_some()
+    read_slot(process, address).is_some()
 }
 
-/// The start of the site whose slot contains `address`.
-fn site_of_slot(process: u32, address: u64) -> Option<u64> {
-    let mut words = [[0; 8]; 2];
-    task::read_memory(process, (address | (SLOT - 1)) - 15, words.as_flattened_mut()).ok()?;
-    (words[1] == MARK).then_some(u64::from_le_bytes(words[0]))
+/// The previous slot and the site's start, for the slot that contains `address`.
+fn read_slot(process: u32, address: u64) -> Option<[u64; 2]> {
+    let mut words = [[0; 8]; 3];
+    task::read_memory(process, (address | (SLOT - 1)) - 23, words.as_flattened_mut()).ok()?;
+    let [links @ .., MARK] = words else { return None };
+    Some(links.map(u64::from_le_bytes))
 }
 
-/// The sites that jump to the stubs in this range. It can hold other code instead.
-pub(super) fn patched_sites(process: u32, range: Range<u64>) -> impl Iterator<Item = u64> {
+/// The addresses of the sites that jump to a stub.
+fn patched_sites(process: u32, last_slot: u64) -> Vec<u64> {
+    let read = |slot: u64| (slot != 0).then(|| read_slot(process, slot)).flatten();
     // A library can have been unloaded since.
-    let is_patched = move |site: &u64| {
+    let is_patched = |site: &u64| {
         let mut byte = [0];
         task::read_memory(process, *site, &mut byte).is_ok() && byte == [JUMP]
     };
-    range
-        .step_by(SLOT as usize)
-        .map_while(move |slot| site_of_slot(process, slot))
-        .filter(is_patched)
+    let slots = std::iter::successors(read(last_slot), |[previous, _]| read(*previous));
+    slots.take(MAX_SLOTS).map(|[_, site]| site).filter(is_patched).collect()
 }
 
-fn redirect(tracee: &Tracee, sites: &[Site], threads: &mut [Thread]) -> Result<()> {
+/// Patches a group of sites, and links their slots to `previous`. Returns the last of them.
+fn redirect(
+    tracee: &Tracee,
+    sites: &[Site],
+    mut previous: u64,
+    threads: &mut [Thread],
+) -> Result<u64> {
     let length = (sites.len() as u64 * SLOT).next_multiple_of(PAGE);
     let areas = proc::parse_areas(&proc::read(tracee.pid, "maps")?);
     let start = free_address(&areas, sites[0].start(), length).unwrap_or_default();
     let slots = || (start..).step_by(SLOT as usize).zip(sites);
-    let Some((stubs, jumps)) =
-        slots().map(|(slot, site)| encode(site, slot)).collect::<Option<(Vec<_>, Vec<_>)>>()
-    else {
+    let link = |(slot, site)| encode(site, slot, std::mem::replace(&mut previous, slot));
+    let Some((stubs, jumps)) = slots().map(link).collect::<Option<(Vec<_>, Vec<_>)>>() else {
         return unsupported("no address near its code is free for the stubs that preserve st_dev");
     };
     vdso::map(
@@ -182,7 +197,7 @@ fn redirect(tracee: &Tracee, sites: &[Site], threads: &mut [Thread]) -> Result<(
         tracee.write(site.start(), &jump)?;
         threads.iter_mut().for_each(|thread| enter_stub(thread, site, slot));
     }
-    Ok(())
+    Ok(previous)
 }
 
 /// The free range that is closest to `near`. It leaves room for the heap and the stack to grow.
@@ -196,7 +211,7 @@ fn free_address(areas: &[Area], near: u64, length: u64) -> Option<u64> {
 }
 
 /// The content of a slot, and the jump to it. `None` if it is too far from the site.
-fn encode(site: &Site, slot: u64) -> Option<(Vec<u8>, Vec<u8>)> {
+fn encode(site: &Site, slot: u64, previous: u64) -> Option<(Vec<u8>, Vec<u8>)> {
     let mut bytes = vec![0xcc; REACH.checked_sub(site.code.len())?];
     let (entry, distance) = (bytes.len(), (slot + bytes.len() as u64).wrapping_sub(site.start()));
     let distance = i32::try_from(distance.cast_signed()).ok()?;
@@ -207,7 +222,7 @@ fn encode(site: &Site, slot: u64) -> Option<(Vec<u8>, Vec<u8>)> {
     }
     bytes.extend(stat_stub::code());
     bytes.extend([site.call(), site.call().wrapping_add(2)].into_iter().flat_map(u64::to_le_bytes));
-    let trailer = [site.start().to_le_bytes(), MARK].concat();
+    let trailer = [previous.to_le_bytes(), site.start().to_le_bytes(), MARK].concat();
     bytes.resize(SLOT as usize - trailer.len(), 0xcc);
     bytes.extend(trailer);
     let jump = [&[JUMP], &distance.checked_sub(JUMP_LENGTH as i32)?.to_le_bytes()[..]].concat();

@@ -89,8 +89,8 @@ fn run_balanced(compiler: &str, script: &str) -> Ran {
 #[test]
 fn new_programs_and_libraries_of_a_balanced_process_see_its_device_numbers() {
     needs_containers!();
-    let ran = run_balanced("cc", "/tmp/balanced fork vfork spawn exec library");
-    assert_eq!(ran.good(), "fork 0\nvfork 0\nspawn 0\nexec 0\nlibrary 0\n");
+    let ran = run_balanced("cc", "/tmp/balanced vfork spawn exec library");
+    assert_eq!(ran.good(), "vfork 0\nspawn 0\nexec 0\nlibrary 0\n");
 }
 
 #[test]

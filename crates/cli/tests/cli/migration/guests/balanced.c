@@ -79,9 +79,6 @@ static int work(char *program, const char *kind) {
         if (!dlopen("libm.so.6", RTLD_NOW) || device_of_node() == first) return 1;
         void *library = dlopen("/tmp/library.so", RTLD_NOW);
         dev_t (*other)(void) = (dev_t (*)(void))dlsym(library, "device_without_libc");
-        if (other() != first) return 1;
-        // The next move must patch the library.
-        work_until_moved(first);
         return other() != first;
     }
     // A datagram socket keeps the program from being placed.

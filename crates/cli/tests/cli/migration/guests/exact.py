@@ -327,6 +327,7 @@ def a_library_that_makes_its_own_stat_call_sees_the_same_device():
         move()
         move('n1')
         child()
+        move('n3')
     spawn(child_that_has_moved)[1]()
 
 
