@@ -378,6 +378,11 @@ impl Tracee {
         write_memory(self.pid, &self.memory, address, bytes)
     }
 
+    /// Writes bytes at many addresses of read-only code. Faster than a [`write`](Self::write) for each.
+    pub(crate) fn patch(&self, parts: &[(u64, &[u8])]) -> Result<()> {
+        write_protected(self.pid, &self.memory, parts)
+    }
+
     /// Copies words to the argument area and returns their address.
     pub(crate) fn put(&self, words: &[u64]) -> Result<u64> {
         let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_ne_bytes()).collect();
@@ -694,16 +699,25 @@ pub(crate) fn read_memory(pid: u32, memory: &File, address: u64, bytes: &mut [u8
 
 /// Writes memory, whatever its protection.
 pub(crate) fn write_memory(pid: u32, memory: &File, address: u64, bytes: &[u8]) -> Result<()> {
-    task::write_memory(pid, address, bytes).or_else(|_| {
-        // Copying a file's page first reads it.
-        as_file_user(pid, || memory.write_all_at(bytes, address).ok()).ok_or_else(|| {
-            match task::TaskStatus::read(pid) {
-                Ok(_) => failed(format!(
-                    "cannot write memory at {address:#x}; the node may be out of memory"
-                )),
-                Err(error) => error.into(),
+    task::write_memory(pid, address, bytes)
+        .or_else(|_| write_protected(pid, memory, &[(address, bytes)]))
+}
+
+/// Writes bytes at each address, with one change of file system ids for all.
+fn write_protected(pid: u32, memory: &File, parts: &[(u64, &[u8])]) -> Result<()> {
+    let mut last = 0;
+    let mut write = |&(address, bytes): &(u64, &[u8])| {
+        last = address;
+        memory.write_all_at(bytes, address).ok()
+    };
+    // Copying a file's page first reads it.
+    as_file_user(pid, || parts.iter().try_for_each(&mut write)).ok_or_else(|| {
+        match task::TaskStatus::read(pid) {
+            Ok(_) => {
+                failed(format!("cannot write memory at {last:#x}; the node may be out of memory"))
             }
-        })
+            Err(error) => error.into(),
+        }
     })
 }
 

@@ -173,6 +173,10 @@ fn redirect(
     mut previous: u64,
     threads: &mut [Thread],
 ) -> Result<u64> {
+    if !sites.is_sorted_by(|one, next| next.start().wrapping_sub(one.start()) >= JUMP_LENGTH as u64)
+    {
+        return unsupported("two of its system calls overlap, so st_dev cannot be preserved");
+    }
     let length = (sites.len() as u64 * SLOT).next_multiple_of(PAGE);
     let areas = proc::parse_areas(&proc::read(tracee.pid, "maps")?);
     let start = free_address(&areas, sites[0].start(), length).unwrap_or_default();
@@ -188,13 +192,14 @@ fn redirect(
         libc::MAP_FIXED_NOREPLACE,
     )?;
     tracee.write(start, &stubs.concat())?;
-    for ((slot, site), jump) in slots().zip(jumps) {
-        let found =
-            tracee::as_file_user(tracee.pid, || tracee.read(site.start(), JUMP_LENGTH).ok());
-        if !found.is_some_and(|it| site.code.starts_with(&it)) {
-            return Err(failed("its code changed while it was moved"));
-        }
-        tracee.write(site.start(), &jump)?;
+    let is_unchanged = |site: &Site| {
+        tracee.read(site.start(), JUMP_LENGTH).is_ok_and(|it| site.code.starts_with(&it))
+    };
+    tracee::as_file_user(tracee.pid, || sites.iter().all(is_unchanged).then_some(()))
+        .ok_or_else(|| failed("its code changed while it was moved"))?;
+    let addresses = sites.iter().map(Site::start);
+    tracee.patch(&Vec::from_iter(addresses.zip(jumps.iter().map(Vec::as_slice))))?;
+    for (slot, site) in slots() {
         threads.iter_mut().for_each(|thread| enter_stub(thread, site, slot));
     }
     Ok(previous)
