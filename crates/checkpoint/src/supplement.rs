@@ -2,7 +2,7 @@
 
 use crate::connection::Endpoint;
 use crate::error::{Result, failed};
-use crate::file_ids::{FileIds, StatCalls};
+use crate::file_ids::{CallSites, FileIds};
 use crate::image::Image;
 use crate::page_log::LoggedPages;
 use crate::protection_keys::ProtectionKeys;
@@ -39,7 +39,7 @@ pub(crate) enum Supplement {
     /// By index of the process.
     ProtectionKeys(usize, ProtectionKeys),
     /// By index of the process.
-    StatCalls(usize, StatCalls),
+    CallSites(usize, CallSites),
     /// Of the root.
     Orphan(Orphan),
     LoggedPages(LoggedPages),

@@ -16,7 +16,7 @@ pub use sockets::StreamEnd;
 
 use crate::error::{Error, Result, busy, unsupported};
 use crate::extension::Instruction;
-use crate::file_ids::{FileIds, Search, StatCalls, is_past_announcement};
+use crate::file_ids::{CallSites, FileIds, Search, is_past_announcement};
 use crate::image::{Image, MAX_PROCESSES, PendingSignal, Record, Timer};
 use crate::page_log::{LastRound, LoggedPages, PageLog};
 use crate::proc::{self, Mounts};
@@ -127,7 +127,7 @@ pub struct Progress {
     transfers: HashMap<u32, Transfer>,
     /// The last [`Instruction::Terminals`].
     terminals: Vec<(u32, u32)>,
-    stat_calls: Search,
+    call_sites: Search,
 }
 
 /// Dumps a process, and optionally its descendants.
@@ -188,7 +188,7 @@ impl<'a> Dumper<'a> {
         let opens = survey::survey(self, &members, &outsiders)?;
         objects::check(&opens, &spaces, &outsiders)?;
         // The dump reuses the results, and repeats a search that has failed.
-        let mut calls = spaces.iter().map(|space| self.stat_calls(space));
+        let mut calls = spaces.iter().map(|space| self.call_sites(space));
         // A descendant that is executing a program has no C library yet.
         if let Some(Err(refusal @ Error::Unsupported(_))) = calls.next() {
             return Err(refusal);
@@ -375,8 +375,8 @@ impl<'a> Dumper<'a> {
         Ok(Member { status, parent: parent.map(Member::pid), zombies: Vec::new() })
     }
 
-    fn stat_calls(&self, space: &AddressSpace) -> Result<StatCalls> {
-        StatCalls::read((self.sandbox, &self.progress.stat_calls), space.process, &space.space)
+    fn call_sites(&self, space: &AddressSpace) -> Result<CallSites> {
+        CallSites::read((self.sandbox, &self.progress.call_sites), space.process, &space.space)
     }
 
     fn spaces(&self, members: &[Member]) -> Result<Vec<AddressSpace>> {
@@ -569,7 +569,7 @@ impl Frozen {
             image.supplements.extend(keys.map(|it| Supplement::ProtectionKeys(index, it)));
             image
                 .supplements
-                .push(Supplement::StatCalls(index, dumper.stat_calls(&self.spaces[index])?));
+                .push(Supplement::CallSites(index, dumper.call_sites(&self.spaces[index])?));
             image.processes.push(process);
             for area in &self.spaces[index].segments {
                 image

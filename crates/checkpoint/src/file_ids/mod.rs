@@ -12,7 +12,7 @@ mod table;
 pub(crate) use search::Search;
 pub use search::has_sites;
 pub use stubs::announced_call;
-pub(crate) use stubs::{StatCalls, is_inside_stub, is_past_announcement};
+pub(crate) use stubs::{CallSites, is_inside_stub, is_past_announcement};
 
 use crate::Archive;
 use crate::error::{Result, failed, unsupported};
@@ -157,7 +157,7 @@ impl Translation {
         Ok(all)
     }
 
-    /// Redirects the `stat` calls of a tree that has all its mappings.
+    /// Patches the call sites of a tree that has all its mappings.
     pub(crate) fn install(&mut self, tracees: &[&Tracee], image: &mut Image) -> Result<()> {
         let shares_files =
             image.supplements.iter().any(|it| matches!(it, Supplement::SharedExternal(_)));
@@ -165,13 +165,13 @@ impl Translation {
             if let Supplement::StartNode(node) = supplement {
                 tracees.iter().try_for_each(|tracee| start_node::write(tracee, *node))?;
             }
-            let Supplement::StatCalls(index, calls) = supplement else { continue };
+            let Supplement::CallSites(index, calls) = supplement else { continue };
             let both = tracees.get(*index).zip(image.processes.get_mut(*index));
             let (tracee, Process { threads, .. }) =
                 both.ok_or_else(|| failed("the process image is inconsistent"))?;
             self.former.push((*index, calls.restore(tracee, threads)?));
             if shares_files {
-                tracee.write(dvs_sys::stat_stub::SHARES_FILES, &[1])?;
+                tracee.write(dvs_sys::call_stub::SHARES_FILES, &[1])?;
             }
         }
         self.write_tables(tracees)

@@ -1,8 +1,8 @@
-//! Finds the places in machine code that make a system call which a [stub](dvs_sys::stat_stub) corrects or announces.
+//! Finds the places in machine code that make a system call which a [stub](dvs_sys::call_stub) corrects or announces.
 //!
 //! A search starts at an instruction that may load the call's number, and follows the code to a `syscall`.
 
-use dvs_sys::stat_stub::{CALLS, FLAG_CALLS, START_CALLS};
+use dvs_sys::call_stub::{CALLS, FLAG_CALLS, START_CALLS};
 use iced_x86::{Code, Decoder, DecoderOptions, FlowControl, Instruction};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;

@@ -1,11 +1,11 @@
 //! The *start node* of a moved process: the node whose device numbers it sees.
 //!
-//! It is a word in the process's memory. While it is set, the [stubs](dvs_sys::stat_stub) announce the calls after which
+//! It is a word in the process's memory. While it is set, the [stubs](dvs_sys::call_stub) announce the calls after which
 //! unpatched code would run. A restore clears it unless the image [names one](crate::Image::set_start_node).
 
 use crate::error::Result;
 use crate::tracee::{self, Tracee};
-use dvs_sys::stat_stub::START_NODE;
+use dvs_sys::call_stub::START_NODE;
 use dvs_sys::task;
 
 /// The upper half of the word. The lower half is the node.

@@ -1,4 +1,4 @@
-//! Replaces one instruction before each system call at a [`Site`] with a jump to a [stub](dvs_sys::stat_stub).
+//! Replaces one instruction before each system call at a [`Site`] with a jump to a [stub](dvs_sys::call_stub).
 //!
 //! A later restore finds the stubs as ordinary memory, rewrites their table, and patches only code that is new.
 
@@ -10,7 +10,7 @@ use crate::image::{Space, Thread};
 use crate::proc::{self, Area};
 use crate::tracee::{self, Tracee, is_restarting, syscall};
 use crate::{Sandbox, vdso};
-use dvs_sys::stat_stub::{self, ANNOUNCEMENTS, CALLS, START_CALLS, TABLE, TRANSLATION};
+use dvs_sys::call_stub::{self, ANNOUNCEMENTS, CALLS, START_CALLS, TABLE, TRANSLATION};
 use dvs_sys::{ptrace, task};
 use serde::{Deserialize, Serialize};
 
@@ -30,9 +30,9 @@ const GROUP_DISTANCE: u64 = 16 << 20;
 /// The most bytes of a table that a restore accepts.
 const MAX_TABLE_LENGTH: u64 = 1 << 28;
 
-/// The places where a process examines files.
+/// The places where a process makes a system call that a stub corrects or announces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum StatCalls {
+pub(crate) enum CallSites {
     Direct(Vec<Site>),
     /// An earlier restore has redirected them, with this content of [`TABLE`].
     Redirected([u64; 3]),
@@ -40,35 +40,35 @@ pub(crate) enum StatCalls {
     Extended([u64; 3], u64, Vec<Site>),
 }
 
-impl StatCalls {
+impl CallSites {
     /// Reads a process, which may be running.
     pub(crate) fn read(
         (sandbox, search): (&dyn Sandbox, &Search),
         process: u32,
         space: &Space,
-    ) -> Result<StatCalls> {
+    ) -> Result<CallSites> {
         let mut words = [[0; 8]; 5];
         if space.identity.vdso.is_redirected() {
             let memory = tracee::open_memory(process)?;
             tracee::read_memory(process, &memory, TABLE, words.as_flattened_mut())?;
         }
         Ok(match words.map(u64::from_le_bytes) {
-            [0, ..] => StatCalls::Direct(search.sites(sandbox, process, space)?),
+            [0, ..] => CallSites::Direct(search.sites(sandbox, process, space)?),
             [header @ .., _, last_slot] => {
                 let patched = patched_sites(process, last_slot);
                 let sites = search.new_sites(sandbox, process, space, &patched)?;
-                StatCalls::Extended(header, last_slot, sites)
+                CallSites::Extended(header, last_slot, sites)
             }
         })
     }
 
     /// Redirects the calls of a process that has all its mappings. Returns its former table; it needs a new one.
     pub(super) fn restore(&self, tracee: &Tracee, threads: &mut [Thread]) -> Result<Table> {
-        tracee.write(TRANSLATION, stat_stub::translation())?;
+        tracee.write(TRANSLATION, call_stub::translation())?;
         let (header, last_slot, sites) = match self {
-            StatCalls::Direct(sites) => (None, 0, &sites[..]),
-            StatCalls::Redirected(header) => (Some(header), 0, &[][..]),
-            StatCalls::Extended(header, last_slot, sites) => (Some(header), *last_slot, &sites[..]),
+            CallSites::Direct(sites) => (None, 0, &sites[..]),
+            CallSites::Redirected(header) => (Some(header), 0, &[][..]),
+            CallSites::Extended(header, last_slot, sites) => (Some(header), *last_slot, &sites[..]),
         };
         let is_near =
             |one: &Site, next: &Site| next.start().wrapping_sub(one.start()) < GROUP_DISTANCE;
@@ -131,7 +131,7 @@ fn is_in_announcements(process: u32, address: u64) -> bool {
     address % SLOT >= REACH as u64 + ANNOUNCEMENTS && is_in_slot(process, address)
 }
 
-/// The call that a `getppid` before this address [announces](stat_stub), if it is a stub's.
+/// The call that a `getppid` before this address [announces](call_stub), if it is a stub's.
 #[must_use]
 pub fn announced_call(thread: u32, address: u64) -> Option<i64> {
     let mut instructions = [0; 10];
@@ -139,7 +139,7 @@ pub fn announced_call(thread: u32, address: u64) -> Option<i64> {
         return None;
     }
     task::read_memory(thread, address, &mut instructions).ok()?;
-    stat_stub::announced_call(instructions)
+    call_stub::announced_call(instructions)
 }
 
 fn is_in_slot(process: u32, address: u64) -> bool {
@@ -225,7 +225,7 @@ fn encode(site: &Site, slot: u64, previous: u64) -> Option<(Vec<u8>, Vec<u8>)> {
         let field = bytes.get_mut(entry + usize::from(at)..)?.first_chunk_mut()?;
         *field = i32::from_le_bytes(*field).checked_sub(distance)?.to_le_bytes();
     }
-    bytes.extend(stat_stub::code());
+    bytes.extend(call_stub::code());
     bytes.extend([site.call(), site.call().wrapping_add(2)].into_iter().flat_map(u64::to_le_bytes));
     let trailer = [previous.to_le_bytes(), site.start().to_le_bytes(), MARK].concat();
     bytes.resize(SLOT as usize - trailer.len(), 0xcc);

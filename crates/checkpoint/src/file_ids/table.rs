@@ -1,6 +1,6 @@
 //! Maps the ids that the kernel gives files to those that a process knows. Pure.
 
-use dvs_sys::stat_stub::{self, ANY_INODE, ENTRY_LENGTH};
+use dvs_sys::call_stub::{self, ANY_INODE, ENTRY_LENGTH};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,7 @@ pub(super) struct Replacement {
     pub(super) is_stand_in: bool,
 }
 
-/// By device and inode; see [`stat_stub::ENTRY_LENGTH`].
+/// By device and inode; see [`call_stub::ENTRY_LENGTH`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Table(BTreeMap<(u32, u64), Entry>);
 
@@ -110,7 +110,7 @@ impl Table {
         let buckets = 2 * self.0.len() + 1;
         let mut entries = vec![EMPTY; buckets + 1];
         for (&(device, inode), Entry { shown: to, changed }) in &self.0 {
-            let mut at = stat_stub::bucket(device, inode, buckets as u32);
+            let mut at = call_stub::bucket(device, inode, buckets as u32);
             while entries[at] != EMPTY {
                 at += 1;
             }

@@ -64,7 +64,7 @@ impl Personality {
         relayed.or_else(|| files.iter().find(|it| it.is((inode, flags))))?.rejoin(self, flags)
     }
 
-    /// Answers an [announcement](dvs_sys::stat_stub). The caller first returns to its origin if its call is about a shared
+    /// Answers an [announcement](dvs_sys::call_stub). The caller first returns to its origin if its call is about a shared
     /// file, and it or the origin changes the flag.
     pub(crate) fn check_flags(self: &Arc<Self>, call: &Notification) {
         if let Some((pid, origin, flags)) = self.shared_file_of(call)

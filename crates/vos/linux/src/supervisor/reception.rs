@@ -2,11 +2,11 @@
 
 use super::Personality;
 use dvs_checkpoint::announced_call;
+use dvs_sys::call_stub::FLAG_CALLS;
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::error::SysError;
 use dvs_sys::poll::EventFd;
 use dvs_sys::seccomp::{Notification, Reception as Received};
-use dvs_sys::stat_stub::FLAG_CALLS;
 use dvs_sys::task::TaskStatus;
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

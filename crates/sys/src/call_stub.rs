@@ -125,7 +125,7 @@ std::arch::global_asm!(
     "jrcxz 33f",
     "dvs_announce \\call",
     ".endm",
-    ".pushsection .rodata.dvs_stat_stub, \"a\"",
+    ".pushsection .rodata.dvs_call_stub, \"a\"",
     ".globl dvs_stat_translation",
     ".hidden dvs_stat_translation",
     "dvs_stat_translation:",
@@ -155,9 +155,9 @@ std::arch::global_asm!(
     "mov [r11 + 140], esi",
     "dvs_return 232",
     ".org dvs_stat_translation + {translation_length}, 0xcc",
-    ".globl dvs_stat_stub",
-    ".hidden dvs_stat_stub",
-    "dvs_stat_stub:",
+    ".globl dvs_call_stub",
+    ".hidden dvs_call_stub",
+    "dvs_call_stub:",
     ".irp number, {stat}, {fstat}, {lstat}",
     "lea ecx, [rax - \\number]",
     "jrcxz 2f",
@@ -188,7 +188,7 @@ std::arch::global_asm!(
     "5: lea eax, [rax + {translation}]",
     "mov rcx, [rip + 9f + 8]",
     "jmp rax",
-    ".org dvs_stat_stub + {announcements}, 0xcc",
+    ".org dvs_call_stub + {announcements}, 0xcc",
     "8: lea ecx, [rsi - {fionbio}]",
     "jrcxz 82f",
     "jmp qword ptr [rip + 9f]",
@@ -218,7 +218,7 @@ std::arch::global_asm!(
     "46:",
     ".endr",
     "jmp qword ptr [rip + 9f]",
-    ".org dvs_stat_stub + {length}, 0xcc",
+    ".org dvs_call_stub + {length}, 0xcc",
     "9:",
     ".popsection",
     stat = const libc::SYS_stat,
@@ -256,14 +256,14 @@ std::arch::global_asm!(
 
 // SAFETY: the assembly above defines these symbols as exactly so many read-only bytes.
 unsafe extern "C" {
-    safe static dvs_stat_stub: [u8; LENGTH];
+    safe static dvs_call_stub: [u8; LENGTH];
     safe static dvs_stat_translation: [u8; TRANSLATION_LENGTH];
 }
 
 /// The code for one `syscall` instruction, which can be placed anywhere.
 #[must_use]
 pub fn code() -> &'static [u8] {
-    &dvs_stat_stub
+    &dvs_call_stub
 }
 
 /// The code that all copies of [`code`] jump to after a successful call.
