@@ -94,6 +94,12 @@ fn new_programs_and_libraries_of_a_balanced_process_see_its_device_numbers() {
 }
 
 #[test]
+fn a_balanced_process_returns_before_it_forks() {
+    needs_containers!();
+    assert_eq!(run_balanced("cc", "/tmp/balanced fork").good(), "fork 0\n");
+}
+
+#[test]
 fn a_balanced_program_with_musl_returns_to_the_node_where_it_was_placed() {
     needs_containers!();
     if !std::path::Path::new("/usr/bin/musl-gcc").exists() {
