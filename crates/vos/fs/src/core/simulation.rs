@@ -668,13 +668,23 @@ fn no_cache_is_older_under_short_leases() {
     run("short leases", Life::Shared, true);
 }
 
-/// In this world, an opening overtakes one that drops the pages of an expired lease.
-#[test]
-fn no_cache_is_older_when_two_openings_race() {
-    let mut world = World::new(Random::new(1_798_859_728_249_564_011), Life::Shared, false);
+fn replay_with_short_leases(seed: u64) {
+    let mut world = World::new(Random::new(seed), Life::Shared, false);
     (0..STEPS).for_each(|_| world.step(true));
     world.settle();
     assert!(world.end().cached_reads > 0);
+}
+
+/// In this world, an opening overtakes one that drops the pages of an expired lease.
+#[test]
+fn no_cache_is_older_when_two_openings_race() {
+    replay_with_short_leases(1_798_859_728_249_564_011);
+}
+
+/// In this world, a client reads a file, and another writes it, before the reply to its creation arrives.
+#[test]
+fn no_cache_is_older_after_a_late_reply_to_create() {
+    replay_with_short_leases(1_799_174_476_002_535_203);
 }
 
 #[test]

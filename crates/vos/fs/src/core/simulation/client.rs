@@ -197,11 +197,14 @@ impl World {
             }
             (
                 Operation::Create { parent, name, .. },
-                Ok(Outcome::Created { entry, handle, delegated, .. }),
+                Ok(Outcome::Created { entry, handle, content, delegated, .. }),
             ) => {
                 learn_entry(client, *parent, name, &entry);
                 if let Some(Attributes { inode, .. }) = entry.attributes {
                     client.open.push((handle, inode));
+                    if content.milliseconds == 0 {
+                        client.pages.remove(&inode);
+                    }
                     if delegated && fresh(&Stale::Delegation(inode), client) {
                         let file = Delegated { handle, held: None, before: None };
                         client.delegated.insert(inode, file);
