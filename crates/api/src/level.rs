@@ -28,7 +28,8 @@ impl Level {
     pub const COHERENT: Level = Level(5);
     /// Adds staged replacements, inventories, secrets and global services.
     pub const STAGED: Level = Level(6);
-    /// Adds a pid 1 that all nodes of a container share, moves of a home by pre-copy, and periodic checkpoints.
+    /// Adds a pid 1 that all nodes of a container share, moves of a home by pre-copy, periodic checkpoints, and the
+    /// coordination of sockets and FIFOs that have holders on several nodes.
     pub const SHARED_INIT: Level = Level(7);
     const LATEST: Level = Level::SHARED_INIT;
 

@@ -27,7 +27,7 @@ use crate::load::{LoadMeter, Subject};
 use crate::messages::{Description, PartAddresses, PartStatistics};
 use crate::net::datagrams::{DatagramPart, PartGround};
 use crate::net::endpoints::{NetPart, NetService, open_tunnel, sockets_of};
-use crate::net::fd_passing::Passing;
+use crate::net::fd_passing::{ConnectionHolders, Passing};
 use crate::net::inherited::Inherited;
 use crate::net::neighbours::AtHome;
 use crate::net::socket_proxy::{OutsideDatagrams, PartDoors, StreamPart};
@@ -38,6 +38,7 @@ use crate::supervisor::{self, Services};
 use crate::takeover::Lasting;
 use crate::transport::{CarryLinks, Directory};
 use crate::usage;
+use dvs_api::level::Level;
 use dvs_api::manage::{NewLimits, Usage};
 use dvs_api::mounts::MountWay;
 use dvs_api::protocol::{Failure, ProcessInfo};
@@ -316,18 +317,25 @@ impl Part {
             uids: ids.clone(),
             gids: id_map(&spec.groups),
         };
-        let links = Arc::new(CarryLinks::new(carry.clone(), Arc::clone(&carry_directory)));
+        let relayed = streams.as_ref().map(|it| Arc::downgrade(&it.streams)).unwrap_or_default();
+        let links = Arc::new(CarryLinks::new(carry.clone(), Arc::clone(&carry_directory), relayed));
         let attacher = Arc::new(AttachPort(Arc::clone(client)));
         let carrier = Carrier::start(config, links, attacher)
             .map_err(|error| failed("its carrier", &error))?;
         let carrier = Arc::new(carrier);
         if let (Some(part), Some(doors)) = (&streams, doors) {
-            passing.begin(
-                (&carrier, client),
-                &part.streams,
-                (container.init, container.launcher_pid),
-            );
-            carrier.carry_sockets(Arc::new(Inherited { doors, init: container.init }));
+            let roots = (container.init, container.launcher_pid);
+            let shares_sockets = description.extensions.level >= Level::SHARED_INIT;
+            if shares_sockets {
+                let holders = ConnectionHolders { roots, personality: Arc::clone(&later) };
+                part.streams.share_connections(Arc::new(holders));
+            }
+            passing.begin((&carrier, client), &part.streams, roots);
+            carrier.carry_sockets(Arc::new(Inherited {
+                doors,
+                init: container.init,
+                shares_sockets,
+            }));
         }
         let personality = supervisor::start(Services {
             name: &description.name,

@@ -9,8 +9,9 @@ use dvs_fs::messages::{ClientId, Notice, Operation, Reply, Request};
 use dvs_fs::{FileServer, Notifier};
 use dvs_fs_client::{Client, ClientError, ClientOptions, FsTransport, TransportError};
 use dvs_linux::ports::{PeerError, Peers};
+use dvs_net::streams::Streams;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 /// How long a file operation may take: locks and full pipes are waited for as long as a program
@@ -276,17 +277,24 @@ impl Notifier for Clients {
 pub(crate) struct CarryLinks {
     poster: Arc<Poster>,
     directory: Arc<Directory>,
+    streams: Weak<Streams>,
 }
 
 impl CarryLinks {
-    pub(crate) fn new(endpoint: Endpoint, directory: Arc<Directory>) -> Self {
-        CarryLinks { poster: Poster::new(endpoint, Lane::Bulk), directory }
+    pub(crate) fn new(
+        endpoint: Endpoint,
+        directory: Arc<Directory>,
+        streams: Weak<Streams>,
+    ) -> Self {
+        CarryLinks { poster: Poster::new(endpoint, Lane::Bulk), directory, streams }
     }
 }
 
 impl CarryTransport for CarryLinks {
     fn post(&self, to: u16, message: CarryMessage) -> Result<(), NodeGone> {
         let address = self.directory.of(to).ok_or(NodeGone(to))?;
+        // Output or an exit can tell another holder of a passed connection that it is its turn to read.
+        self.streams.upgrade().inspect(|streams| streams.synchronize());
         self.poster.post(&address, message.encode()).map_err(|error| {
             log::debug!("carry to node {to}: {error}");
             NodeGone(to)

@@ -486,8 +486,7 @@ pub fn set_send_timeout(socket: BorrowedFd<'_>, limit: std::time::Duration) -> R
 
 /// Ends a connection in both directions; whoever waits on either end wakes up.
 pub fn shut_down(socket: BorrowedFd<'_>) {
-    // SAFETY: integers only. The only error is that it is no connected socket.
-    unsafe { libc::shutdown(socket.as_raw_fd(), libc::SHUT_RDWR) };
+    crate::socket::shutdown(socket, libc::SHUT_RDWR);
 }
 
 /// Makes standard input, output or error (0 to 2) refer to another file.

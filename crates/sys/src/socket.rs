@@ -58,6 +58,22 @@ pub fn receive_now(socket: impl AsFd, buffer: &mut [u8]) -> Result<Heard> {
     receive(socket, buffer, false, libc::MSG_DONTWAIT)
 }
 
+/// As [`receive_now`], but leaves the bytes in the socket.
+///
+/// # Errors
+/// `EAGAIN` when there are none; `ECONNRESET`.
+pub fn peek_now(socket: impl AsFd, buffer: &mut [u8]) -> Result<Heard> {
+    receive(socket, buffer, false, libc::MSG_DONTWAIT | libc::MSG_PEEK)
+}
+
+/// The bytes that have arrived in a TCP socket since it was connected (`tcpi_bytes_received`). A FIN counts as one.
+///
+/// # Errors
+/// It is not a TCP socket.
+pub fn bytes_received(socket: &impl AsFd) -> Result<u64> {
+    Ok(get::<[u64; 17]>(socket, libc::IPPROTO_TCP, libc::TCP_INFO)?[16])
+}
+
 /// What a unix socket has to read next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ahead {
@@ -225,14 +241,19 @@ pub fn forget_looks(socket: impl AsFd) {
 
 /// Tells the other end that nothing more is written. A connection that is over already stays so.
 pub fn end_writing(socket: impl AsFd) {
-    // SAFETY: integers only.
-    unsafe { libc::shutdown(socket.as_fd().as_raw_fd(), libc::SHUT_WR) };
+    shutdown(socket, libc::SHUT_WR);
 }
 
 /// Nothing more is read: who writes to it hears so. What is written to it still arrives.
 pub fn end_reading(socket: impl AsFd) {
+    shutdown(socket, libc::SHUT_RD);
+}
+
+/// `shutdown` without a trap. Its only error is that the socket is not connected.
+pub(crate) fn shutdown(socket: impl AsFd, how: i32) {
+    let (socket, cookie) = (socket.as_fd().as_raw_fd(), crate::untrapped::carried());
     // SAFETY: integers only.
-    unsafe { libc::shutdown(socket.as_fd().as_raw_fd(), libc::SHUT_RD) };
+    unsafe { libc::syscall(libc::SYS_shutdown, socket, how, 0_u64, 0_u64, 0_u64, cookie) };
 }
 
 /// Whether the connection is over in both directions.

@@ -86,6 +86,31 @@ print(child.wait())";
 }
 
 #[test]
+fn no_byte_of_a_passed_connection_is_read_twice_unnoticed() {
+    needs_python!();
+    let child = "import os, select, socket
+control = socket.socket(fileno=0)
+line = socket.recv_fds(control, 1, 1)[1][0]
+select.select([line], [], [])
+open('sent', 'w').close()
+while not os.path.exists('read'): pass
+byte = os.read(line, 1)
+os.write(line, b'.'), control.recv(1), print(byte)";
+    let script = "import os, socket, subprocess, sys
+(ours, theirs), (client, line) = socket.socketpair(), socket.socketpair()
+child = subprocess.Popen(['python3', '-c', sys.argv[1]], stdin=theirs)
+client.send(b'ab'), socket.send_fds(ours, [b'x'], [line.fileno()])
+while not os.path.exists('sent'): pass
+line.recv(1), open('read', 'w').close()
+client.recv(1) and ours.send(b'.')
+print(child.wait())";
+    let place = ["run", "--nodes", "2", "--place", "spread", "--"];
+    let ran = World::new().output(&[&place[..], &["python3", "-c", script, child]].concat());
+    let is_ended = ran.out == "-9\n" && ran.err.contains("same bytes of a passed connection");
+    assert!(is_ended || ran.out == "b'b'\n0\n", "{ran:?}");
+}
+
+#[test]
 fn workers_of_python_stay_with_their_semaphores_and_what_they_start_is_spread() {
     needs_containers!();
     if !std::path::Path::new("/usr/bin/python3").exists() {

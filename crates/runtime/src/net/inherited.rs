@@ -13,6 +13,8 @@ pub(crate) struct Inherited {
     pub(crate) doors: Arc<PartDoors>,
     /// Pid 1 of the container, outside.
     pub(crate) init: u32,
+    /// Whether the container has the level for `SocketNote::Shutdown`.
+    pub(crate) shares_sockets: bool,
 }
 
 impl SocketHost for Inherited {
@@ -28,6 +30,14 @@ impl SocketHost for Inherited {
 
     fn pack(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String> {
         self.doors.pack(to, descriptors)
+    }
+
+    fn pack_peeked(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String> {
+        self.doors.pack_peeked(to, descriptors)
+    }
+
+    fn can_request_shutdown(&self) -> bool {
+        self.shares_sockets
     }
 
     fn unpack(&self, from: u16, content: &[u8]) -> Result<Vec<OwnedFd>, i32> {

@@ -22,6 +22,7 @@ use dvs_sys::descriptor::peer_credentials;
 use dvs_sys::inet;
 use dvs_sys::task::TaskStatus;
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::mpsc::Receiver;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -69,7 +70,11 @@ impl Doors for PartDoors {
     }
 
     fn pack(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String> {
-        self.passing.pack(to, descriptors)
+        self.passing.pack(to, descriptors, false)
+    }
+
+    fn pack_peeked(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String> {
+        self.passing.pack(to, descriptors, true)
     }
 
     fn is_ready(&self, from: u16, content: &[u8]) -> bool {
@@ -216,11 +221,20 @@ impl Connections for Outward {
     }
 
     fn is_unsettled(&self) -> bool {
+        self.streams.synchronize();
         self.datagrams.is_unsettled()
     }
 
     fn settle(&self) {
         self.datagrams.settle();
+    }
+
+    fn is_shared(&self, inode: u64) -> bool {
+        self.streams.is_shared(inode)
+    }
+
+    fn shut_down_after_output(&self, socket: &OwnedFd) -> Option<Receiver<()>> {
+        self.streams.shut_down_after_output(socket)
     }
 }
 

@@ -45,8 +45,10 @@ mod sockets;
 mod test_random;
 mod transport;
 
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
 
 pub use classify::{FOREIGN_INODE, has_offset, inode_number, is_kernel_file, needs_no_path};
 pub use description::{MAX_LOCK_WAITERS, MAX_WORKERS, SharedDescription};
@@ -58,7 +60,9 @@ pub use engine::{
     DrainOutcome, MAX_DESCRIPTIONS, MAX_READS, MAX_REQUESTS, MAX_STREAMS, TerminalHost,
 };
 pub use exporter::Exporter;
-pub use fifo::{FifoEnd, FifoHost, FifoId, FifoMessage, FifoRefusal, MAX_FIFOS, Opener};
+pub use fifo::{
+    FifoEnd, FifoHost, FifoId, FifoMessage, FifoRefusal, MAX_FIFOS, Opener,
+};
 pub use identity::{IdMap, IdRange, OVERFLOW_ID};
 pub use importer::{ImportError, Importer};
 pub use messages::{
@@ -179,6 +183,24 @@ impl Carrier {
     /// From now on programs that inherit an end of a `socketpair` can be placed, and placed here.
     pub fn carry_sockets(&self, host: Arc<dyn SocketHost>) {
         self.engine.sockets.begin(host);
+    }
+
+    /// Whether placed programs hold the socket with this inode.
+    #[must_use]
+    pub fn is_exported_socket(&self, inode: u64) -> bool {
+        self.engine.sockets.exported.contains(inode)
+    }
+
+    /// Shuts a socket down for writing once it has all that placed programs have written. The channel closes then.
+    /// `None` if no placed program holds the socket.
+    #[must_use]
+    pub fn shut_down_after_output(&self, socket: &OwnedFd) -> Option<Receiver<()>> {
+        let inode = dvs_sys::stat::fstat(socket).ok()?.inode;
+        let socket = self.is_exported_socket(inode).then(|| socket.try_clone())?.ok()?;
+        let (waiter, done) = channel();
+        let then = sockets::Then::new(move || drop(waiter));
+        self.engine.sockets.tell(move |relay| relay.shut_down(&socket, inode, then));
+        Some(done)
     }
 
     /// Whether the terminal with this device number stands in for one of another node.

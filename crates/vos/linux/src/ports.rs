@@ -326,4 +326,14 @@ pub trait Connections: Send + Sync {
     /// A program here has ended: returns when the datagrams that it has sent are there, and all nodes know which
     /// sockets have ended with it.
     fn settle(&self);
+
+    /// Whether the socket with this inode was passed to another node and may have holders on both.
+    fn is_shared(&self, _inode: u64) -> bool {
+        false
+    }
+
+    /// Shuts such a socket down for writing after the other nodes' output. The channel closes then.
+    fn shut_down_after_output(&self, _socket: &OwnedFd) -> Option<std::sync::mpsc::Receiver<()>> {
+        None
+    }
 }

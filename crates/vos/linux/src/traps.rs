@@ -79,10 +79,13 @@ pub const AFTER_RESTORE: [u32; 2] = [libc::SYS_getrusage as u32, libc::SYS_times
 /// Also trapped where a container may span nodes, if they read at the file's offset: the file may be a passed proxy.
 const KERNEL_READS: [i64; 2] = [libc::SYS_sendfile, libc::SYS_splice];
 
+/// Also trapped where a container may span nodes: other holders of the socket may have output under way.
+const SOCKET_CALLS: [i64; 1] = [libc::SYS_shutdown];
+
 /// The numbers alone, for `ContainerSpec::traps`; `alone`: of a container that has one node and gets no other.
 #[must_use]
 pub fn numbers(alone: bool) -> Vec<u32> {
-    let all = TRAPS.iter().map(|(number, _)| *number).chain(KERNEL_READS);
+    let all = TRAPS.iter().map(|(number, _)| *number).chain(KERNEL_READS).chain(SOCKET_CALLS);
     let wanted = all.filter(|number| !alone || ALONE.contains(number));
     wanted.filter_map(|number| u32::try_from(number).ok()).collect()
 }
@@ -101,7 +104,7 @@ mod tests {
     #[test]
     fn a_container_of_one_node_has_nearly_all_calls_to_itself() {
         let all = numbers(false);
-        assert_eq!(all.len(), TRAPS.len() + KERNEL_READS.len());
+        assert_eq!(all.len(), TRAPS.len() + KERNEL_READS.len() + SOCKET_CALLS.len());
         assert!(all.contains(&(libc::SYS_connect as u32)));
         assert!(all.contains(&(libc::SYS_execve as u32)));
         assert!(!numbers(true).contains(&(libc::SYS_execve as u32)));

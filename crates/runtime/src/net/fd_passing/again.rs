@@ -1,6 +1,6 @@
 //! Connections that are passed to this node once more.
 //!
-//! The input of a passed connection is read ahead, so two stand-ins of one would each get a part of it; and `ssh` passes
+//! Two stand-ins of one connection could not be read at the same time, and `ssh` passes
 //! one socket as input and, in the next message, as output. So who gets it again gets the same stand-in. No copy of that
 //! is kept, which would hide its closing: it is taken from a program that has it.
 

@@ -5,10 +5,12 @@
 //! a stand-in, one of UDP a twin (`dvs_net::lending`). What cannot go there is refused with a reason.
 
 mod again;
+mod holders;
 mod offsets;
 mod stand_ins;
 
 use self::again::{Earlier, Received};
+pub(crate) use self::holders::ConnectionHolders;
 use self::offsets::{ADDED_FLAGS, OffsetCheck, is_shared_memory};
 use self::stand_ins::StandIns;
 use super::socket_proxy::{other, seen};
@@ -162,8 +164,13 @@ impl Passing {
         Some((carrier.upgrade()?, streams.upgrade()?))
     }
 
-    /// See `Doors::pack`.
-    pub(crate) fn pack(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String> {
+    /// See `Doors::pack`, and `Doors::pack_peeked` for `is_queued`.
+    pub(crate) fn pack(
+        &self,
+        to: u16,
+        descriptors: Vec<OwnedFd>,
+        is_queued: bool,
+    ) -> Result<Vec<u8>, String> {
         let other = |socket: &OwnedFd| Ok(other(socket, (&self.ids.0, &self.ids.1))?.0);
         let (carrier, streams) = self.parts().ok_or("the container ends")?;
         if !has_room(carrier.counts(), descriptors.len()) {
@@ -218,7 +225,7 @@ impl Passing {
             let same = |it: &&(i32, OwnedFd)| pipe::same_description(&it.1, &fd).unwrap_or(false);
             let socket = match lent.iter().find(same) {
                 Some((first, _)) => Ok(Socket::DuplicateOf(*first)),
-                None => self.lend(&streams, to, connection, &fd),
+                None => self.lend(&streams, (to, is_queued), connection, &fd),
             };
             match socket {
                 Ok(socket) => packed.sockets.push((place, socket)),
@@ -253,7 +260,7 @@ impl Passing {
                 return Err(libc::EOPNOTSUPP);
             }
             let content =
-                self.pack(self.node, vec![file.into()]).map_err(|_| libc::ETOOMANYREFS)?;
+                self.pack(self.node, vec![file.into()], false).map_err(|_| libc::ETOOMANYREFS)?;
             let unpacked = self
                 .unpack(self.node, &content)
                 .inspect_err(|_| self.returned(self.node, &content));
@@ -290,14 +297,15 @@ impl Passing {
     fn lend(
         &self,
         streams: &Arc<Streams>,
-        to: u16,
+        (to, is_queued): (u16, bool),
         connection: Option<Socket>,
         fd: &OwnedFd,
     ) -> Result<Socket, i32> {
         let copy = fd.try_clone().map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))?;
         match connection {
             Some(Socket::Lent { cookie, nonblocking, looks, .. }) => {
-                Ok(Socket::Lent { stream: streams.lend(to, copy, 0)?, cookie, nonblocking, looks })
+                let stream = streams.lend_shared(to, copy, is_queued)?;
+                Ok(Socket::Lent { stream, cookie, nonblocking, looks })
             }
             Some(unused) => Ok(unused),
             None if SocketInfo::of(fd).is_ok_and(|info| Lending::takes_udp(&info, fd)) => {
@@ -478,7 +486,6 @@ impl Passing {
                     made.0.push((place, same));
                     return Ok(());
                 }
-                let is_tcp = matches!(looks, Looks::Tcp { .. });
                 let (program, end) = match looks {
                     Looks::Unix { kind, own, other: Other { name, owner } } => {
                         self.launcher.socket_pair(kind, (own, name), seen(&owner))?
@@ -487,11 +494,7 @@ impl Passing {
                 };
                 set_nonblocking(program.as_fd(), nonblocking).map_err(|error| error.errno)?;
                 let inode = stat::fstat(&program).map_err(|error| error.errno)?.inode;
-                if is_tcp {
-                    borrowed.attach_tcp(end, &program)?;
-                } else {
-                    borrowed.attach(end, 0)?;
-                }
+                borrowed.attach_stand_in(end, &program)?;
                 self.received.note(streams, (from, cookie), stream, inode);
                 program
             }

@@ -286,6 +286,13 @@ impl Relay {
             SocketNote::Recall => it.recalled = true,
             SocketNote::End => it.input_shut = Shut::Behind,
             SocketNote::Broken { reset } => it.stop_reading(reset, &mut self.buffer),
+            SocketNote::Shutdown => {
+                // Programs placed from here may have output under way, too.
+                let inode = it.end.inode;
+                if !self.begin_shutdown(inode) {
+                    self.stand_ins.get(&stream).inspect(|it| socket::end_reading(&it.end.fd));
+                }
+            }
             SocketNote::Closed => return self.remove_stand_in(stream),
             SocketNote::Ready
             | SocketNote::Recalled(_)

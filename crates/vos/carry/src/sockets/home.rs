@@ -26,8 +26,9 @@ pub(crate) struct Real {
     recalled: bool,
     /// The other side knows that writing fails.
     told_broken: bool,
-    /// Behind the output follows a shutdown.
-    ending: bool,
+    /// The stand-in was shut down, and all of its output has arrived.
+    output_ended: bool,
+    has_requested_shutdown: bool,
     /// Behind the output follows the closing.
     closing: bool,
     /// So many reasons hold the output back.
@@ -35,10 +36,11 @@ pub(crate) struct Real {
     killed: bool,
     /// The program's end waits until so much is written.
     drain: Option<(u64, Arc<Then>)>,
+    _exported: Arc<()>,
 }
 
 impl Real {
-    pub(super) fn new(end: End) -> Real {
+    pub(super) fn new(end: End, exported: Arc<()>) -> Real {
         Real {
             end,
             output: Backlog::default(),
@@ -47,17 +49,34 @@ impl Real {
             open: false,
             recalled: false,
             told_broken: false,
-            ending: false,
+            output_ended: false,
+            has_requested_shutdown: false,
             closing: false,
             held: 0,
             killed: false,
             drain: None,
+            _exported: exported,
         }
     }
 
     /// Its number.
     pub(crate) fn stream(&self) -> StreamId {
         self.end.stream
+    }
+
+    pub(super) fn has_ended_output(&self) -> bool {
+        self.output_ended || self.closing || self.told_broken
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        self.output.is_empty()
+    }
+
+    /// Whether to send [`SocketNote::Shutdown`] now. True at most once.
+    pub(super) fn request_shutdown(&mut self) -> bool {
+        self.open
+            && !self.has_ended_output()
+            && !std::mem::replace(&mut self.has_requested_shutdown, true)
     }
 
     /// Whether the other node may have copies of what waits in it.
@@ -81,9 +100,6 @@ impl Real {
         }
         if self.output.written() > before && self.open {
             way.post(&self.end, SocketNote::Taken(self.output.written()));
-        }
-        if self.output.is_empty() && std::mem::take(&mut self.ending) {
-            socket::end_writing(&self.end.fd);
         }
         true
     }
@@ -152,10 +168,14 @@ impl Relay {
     }
 
     fn remove_real(&mut self, stream: StreamId) {
-        let Some(inode) = self.reals.remove(&stream).map(|real| real.end.inode) else { return };
+        let Some(real) = self.reals.remove(&stream) else { return };
+        let inode = real.end.inode;
         let shared = self.shared.entry(inode).or_default();
         shared.reals.retain(|other| *other != stream);
-        if let Some(stand_in) = shared.stand_in {
+        let stand_in = shared.stand_in;
+        self.continue_shutdown(inode, Some(&real.end.fd));
+        drop(real);
+        if let Some(stand_in) = stand_in {
             // We may have been the last who had it.
             self.look_at_stand_in(stand_in);
         }
@@ -233,20 +253,33 @@ impl Relay {
                 reals.push_back(stream);
                 self.changed.insert(inode);
             }
-            SocketNote::End => real.ending = true,
+            SocketNote::End => {
+                real.output_ended = true;
+                self.begin_shutdown(inode);
+            }
             SocketNote::Broken { .. } => socket::end_reading(&real.end.fd),
             SocketNote::Killed => real.killed = true,
             SocketNote::Closed => {
                 (real.open, real.closing) = (false, true);
                 self.changed.insert(inode);
             }
-            SocketNote::Ready | SocketNote::Recall | SocketNote::Returned { .. } => {}
+            SocketNote::Ready
+            | SocketNote::Recall
+            | SocketNote::Returned { .. }
+            | SocketNote::Shutdown => {}
         }
         self.pump_real(stream);
     }
 
     /// Moves what can be moved.
     pub(super) fn pump_real(&mut self, stream: StreamId) {
+        self.transfer_real(stream);
+        if let Some(inode) = self.reals.get(&stream).map(|real| real.end.inode) {
+            self.continue_shutdown(inode, None);
+        }
+    }
+
+    fn transfer_real(&mut self, stream: StreamId) {
         let turn = self.reals.get(&stream).and_then(|real| self.turn(real.end.inode));
         let Some(real) = self.reals.get_mut(&stream) else { return };
         if real.held == 0 {

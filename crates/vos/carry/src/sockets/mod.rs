@@ -2,7 +2,7 @@
 //!
 //! The real socket stays at home ([`home`]), and the program gets an end of a new pair ([`away`]). Output is pumped.
 //! Input is copied by looking, and taken out at home only as far as it was read, since nobody can tell who else has
-//! the real socket. A shutdown is done on the real socket, for all who have it; a closing closes our copy alone.
+//! the real socket. A [`shutdown`] is done on the real socket, for all who have it; a closing closes our copy alone.
 //!
 //! One thread does all of it ([`relay`]), apart from the engine's, because passing descriptors and looking into `/proc`
 //! may wait. Others give it jobs, in the order of the messages.
@@ -12,6 +12,7 @@ mod holders;
 mod home;
 mod notes;
 mod relay;
+mod shutdown;
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -30,6 +31,7 @@ pub(crate) use self::home::Real;
 pub use self::notes::{MAX_SOCKET_DATA, Maker, Parcel, SocketLooks, SocketNote};
 pub(crate) use self::relay::Relay;
 use self::relay::{End, WAKE};
+use self::shutdown::Exported;
 use crate::CarrierConfig;
 use crate::descriptor::{Kind, Refusal};
 use crate::engine::Engine;
@@ -46,6 +48,14 @@ pub trait SocketHost: Send + Sync {
     fn reaper(&self) -> u32;
     /// Writes down what passed descriptors become on the node `to`, or why one cannot go there.
     fn pack(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String>;
+    /// As `pack`, for a message that stays queued on this node until its receiver has read it.
+    fn pack_peeked(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String> {
+        self.pack(to, descriptors)
+    }
+    /// Whether all nodes understand [`SocketNote::Shutdown`].
+    fn can_request_shutdown(&self) -> bool {
+        false
+    }
     /// Makes what the node `from` has packed; errno.
     fn unpack(&self, from: u16, content: &[u8]) -> Result<Vec<OwnedFd>, i32>;
     /// What was packed is not unpacked by the node `by`.
@@ -98,6 +108,7 @@ pub(crate) struct Sockets {
     /// Each real socket has a clone of this, and each stand-in one of the next: so they are counted.
     reals: Arc<()>,
     stand_ins: Arc<()>,
+    pub(crate) exported: Exported,
 }
 
 impl Sockets {
@@ -194,7 +205,7 @@ impl Engine {
             let stream = self.locked(|state, _| state.home_stream_number());
             let epoll = sockets.epoll(self.weak())?;
             let end = End::new(fd, (to, program, stream), inode, (epoll, &sockets.reals))?;
-            Ok((Real::new(end), looks))
+            Ok((Real::new(end, sockets.exported.register(inode)), looks))
         };
         take().map_err(|error| Refusal::Failed { number, errno: error.errno })
     }
@@ -245,7 +256,7 @@ fn is_plain_pair(fd: &OwnedFd, flags: i32, may_have_names: bool) -> bool {
         && passes_nothing(fd)
 }
 
-/// Whether no descriptors wait in a socket. A connection among them would be read ahead, also for a program that never
+/// Whether no descriptors wait in a socket. Below level 7, a connection among them is read ahead even if the program never
 /// takes it.
 fn passes_nothing(fd: &OwnedFd) -> bool {
     let told = task::text(std::process::id(), &format!("fdinfo/{}", fd.as_raw_fd()));

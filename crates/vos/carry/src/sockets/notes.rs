@@ -72,4 +72,6 @@ pub enum SocketNote {
         /// It could not be, and the connection ends for that.
         failed: bool,
     },
+    /// Origin to target: another holder shuts the socket down. Further writes fail, and `End` follows the output.
+    Shutdown,
 }

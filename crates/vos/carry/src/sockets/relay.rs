@@ -11,7 +11,7 @@ use dvs_sys::error::SysError;
 use dvs_sys::poll::{Epoll, EventFd};
 use dvs_sys::socket::{self, LOOK_ROOM};
 
-use super::{Job, MAX_SOCKET_DATA, Makers, Parcel, Real, SocketHost, SocketNote, StandIn};
+use super::{Job, MAX_SOCKET_DATA, Makers, Parcel, Real, SocketHost, SocketNote, StandIn, Then};
 use crate::core::Backlog;
 use crate::engine::Engine;
 use crate::messages::{CarryMessage, ProgramKey, StreamId};
@@ -188,7 +188,10 @@ impl Way {
         let parcel = if got.descriptors.is_empty() {
             None
         } else {
-            let packed = self.inside(|| self.host.pack(end.peer, got.descriptors));
+            let packed = self.inside(|| match flags & libc::MSG_PEEK {
+                0 => self.host.pack(end.peer, got.descriptors),
+                _ => self.host.pack_peeked(end.peer, got.descriptors),
+            });
             Some(Parcel(packed.ok_or("there is no thread for it")??))
         };
         Ok(Some((bytes.len(), SocketNote::Data { bytes, parcel })))
@@ -220,6 +223,8 @@ pub(super) struct Shared {
     pub(super) reals: VecDeque<StreamId>,
     /// Where it is a stand-in itself.
     pub(super) stand_in: Option<StreamId>,
+    /// A pending shutdown, with the calls that wait for it.
+    pub(super) shutdown: Option<Vec<Then>>,
 }
 
 /// All that the thread has.

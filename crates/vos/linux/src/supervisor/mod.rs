@@ -38,6 +38,7 @@ mod retry;
 pub(crate) mod seeks;
 pub(crate) mod settings;
 pub(crate) mod shared;
+mod shared_sockets;
 pub(crate) mod signals;
 pub(crate) mod sockets;
 mod standpoint;

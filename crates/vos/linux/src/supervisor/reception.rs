@@ -214,6 +214,7 @@ impl Personality {
             }
             libc::SYS_sendmsg | libc::SYS_sendmmsg => return self.send_at_once(call),
             libc::SYS_ioctl | libc::SYS_fcntl => return self.terminal_at_once(call),
+            libc::SYS_shutdown => return self.shutdown_at_once(call),
             _ => return self.shared_at_once(call),
         }
         true
@@ -268,6 +269,7 @@ impl Personality {
             libc::SYS_sync | libc::SYS_syncfs | libc::SYS_sync_file_range => self.sync(call),
             libc::SYS_ioctl => self.terminal(call),
             libc::SYS_fcntl => self.stops_waiting(call),
+            libc::SYS_shutdown => self.shutdown(call),
             _ => self.shared(call),
         }
     }

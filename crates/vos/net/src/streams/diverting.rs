@@ -1,7 +1,7 @@
 //! Parks the socket at the far end of a stream; see [`crate::handover`].
 
 use super::messages::{Open, Opened, Other, StreamId, Target};
-use super::{EVENTS, End, Streams};
+use super::{EVENTS, End, Sharing, Streams};
 use crate::handover::{self, Daemon, Outcome, SocketKey, Token};
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ impl Streams {
             return Opened::No(libc::ENOENT);
         };
         let mut state = end.state();
-        if state.over || state.reset {
+        if state.over || state.reset || !matches!(state.sharing, Sharing::Exclusive) {
             return Opened::No(libc::ECONNRESET);
         }
         let _ = self.epoll.remove(&end.socket);

@@ -118,6 +118,25 @@ pub enum Note<'a> {
     Deaf,
     /// It is over in both directions; with an error (`true`), as when a program died with unread data.
     Over(bool),
+    /// Sent only where passed connections are [shared](super::Streams::share_connections).
+    Sharing(SharingNote),
+}
+
+/// A message about a passed connection that may have other holders on the lending node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SharingNote {
+    /// The borrower's program has read so many more bytes, or records.
+    Read(u32),
+    /// The lender wants the unread copies discarded. The borrower sends it to ask for that.
+    Recall,
+    /// The borrower has discarded them, and reported all reads.
+    Recalled,
+    /// The lender is the only holder, and has consumed all that it has sent.
+    Exclusive,
+    /// The borrower is to shut its stand-in down for writing, which ends its output.
+    Shutdown,
+    /// Another holder has also read what the borrower reported.
+    DoubleRead,
 }
 
 /// Descriptors on their way.
@@ -160,6 +179,7 @@ pub fn header(stream: StreamId, note: &Note<'_>) -> [u8; HEADER] {
         Note::Passing(..) => 5,
         Note::Returned(_) => 6,
         Note::Deaf => 7,
+        Note::Sharing(_) => 8,
     };
     let mut bytes = [kind; HEADER];
     bytes[1..3].copy_from_slice(&stream.opener.to_le_bytes());
@@ -179,6 +199,7 @@ pub fn encode(stream: StreamId, note: Note<'_>) -> Vec<u8> {
         }
         Note::Returned(parcel) => parcel.write(&mut bytes),
         Note::Room(room) => bytes.extend_from_slice(&room.to_le_bytes()),
+        Note::Sharing(note) => bytes.extend(crate::messages::encode(&note)),
         Note::End | Note::Deaf | Note::Over(_) => {}
     }
     bytes
@@ -206,6 +227,7 @@ pub fn decode(bytes: &[u8]) -> Option<(StreamId, Note<'_>)> {
             Note::Returned(Parcel::read(content).filter(|(_, rest)| rest.is_empty())?.0)
         }
         (7, []) => Note::Deaf,
+        (8, note) => Note::Sharing(crate::messages::decode(note).ok()?),
         _ => return None,
     };
     Some((stream, note))
@@ -244,6 +266,8 @@ mod tests {
             Note::Deaf,
             Note::Over(false),
             Note::Over(true),
+            Note::Sharing(SharingNote::Read(70_000)),
+            Note::Sharing(SharingNote::Exclusive),
         ] {
             let bytes = encode(stream, note);
             assert_eq!(decode(&bytes), Some((stream, note)));

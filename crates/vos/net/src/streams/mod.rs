@@ -11,12 +11,15 @@ pub mod flow;
 pub mod messages;
 mod opening;
 mod passing;
+mod sharing;
 
 use self::flow::{Flow, MAX_RECORD, PIECE};
 use self::messages::{Note, Open, Opened, Other, StreamId, Target, decode, encode};
 pub use self::opening::Opening;
 pub(crate) use self::opening::tcp_pair;
 use self::passing::{Passing, Worker};
+pub use self::sharing::SharingHost;
+use self::sharing::{COPY_WINDOW, Monitor, Sharing};
 use crate::handover::{Daemon, SocketKey};
 use crate::linger::Unsent;
 use crate::member::Unreachable;
@@ -77,6 +80,13 @@ pub trait Doors: Send + Sync {
     /// # Errors
     /// Why one of them cannot go there, for the program that passed it.
     fn pack(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String>;
+    /// As [`Doors::pack`], for a message that stays queued on this node until its receiver has read it.
+    ///
+    /// # Errors
+    /// As [`Doors::pack`].
+    fn pack_peeked(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String> {
+        self.pack(to, descriptors)
+    }
     /// Whether what the node `from` has packed is best unpacked now, or when a program here has received what came
     /// before; may wait.
     fn is_ready(&self, _from: u16, _content: &[u8]) -> bool {
@@ -130,6 +140,7 @@ struct State {
     /// Bytes that have come for it.
     heard: u64,
     passing: Passing,
+    sharing: Sharing,
     /// Where its program was passed a socket of TCP: watches that without keeping it open.
     borrower: Option<Epoll>,
 }
@@ -158,6 +169,8 @@ struct End {
     since: Instant,
     /// That of its socket, once it was needed.
     key: OnceLock<Option<SocketKey>>,
+    /// Whether it is shared and its input may exist on both nodes.
+    has_copies: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -180,6 +193,7 @@ pub struct Streams {
     stopped: AtomicBool,
     watched: Mutex<bool>,
     worker: Worker,
+    monitor: Monitor,
     daemon: OnceLock<Arc<dyn Daemon>>,
 }
 
@@ -212,6 +226,7 @@ impl Streams {
             stopped: AtomicBool::new(false),
             watched: Mutex::new(false),
             worker: Worker::default(),
+            monitor: Monitor::default(),
             daemon: OnceLock::new(),
         });
         streams.epoll.add(&streams.stop, libc::EPOLLIN as u32, STOP)?;
@@ -239,6 +254,7 @@ impl Streams {
         let table = std::mem::take(&mut *self.table());
         table.by_id.values().for_each(|end| end.cut());
         self.worker.stop();
+        self.monitor.wake();
     }
 
     /// What programs of other nodes have sent to the outside through this one, and its host does not have yet.
@@ -384,6 +400,7 @@ impl Streams {
             passes,
             since,
             key: OnceLock::new(),
+            has_copies: AtomicBool::new(false),
             state: Mutex::new(state),
         });
         {
@@ -397,10 +414,8 @@ impl Streams {
             table.by_id.insert(id, Arc::clone(&end));
             table.by_slot.insert(slot, id);
         }
-        if let Err(error) = self.epoll.add(&end.socket, EVENTS as u32, slot) {
-            self.remove(&end);
-            return Err(error.errno);
-        }
+        let watched = self.epoll.add(&end.socket, EVENTS as u32, slot).map_err(|error| error.errno);
+        watched.and_then(|()| self.monitor_end(&end)).inspect_err(|_| self.remove(&end))?;
         Ok(end)
     }
 
@@ -434,6 +449,7 @@ impl Streams {
                 self.hear_passing(end, &mut state, (parcel, data), message)
             }
             Note::Returned(_) => Ok(()),
+            Note::Sharing(note) => return self.hear_sharing(end, state, note),
             Note::Room(room) => state.flow.granted(room as usize).map_err(|_| libc::EPROTO),
             Note::End => {
                 state.flow.heard_end();
@@ -475,7 +491,7 @@ impl Streams {
     fn hear(&self, end: &End, state: &mut State, data: &[u8]) -> Result<(), i32> {
         let mut taken = 0;
         state.heard += data.len() as u64;
-        if state.flow.next().is_none() {
+        if state.flow.next().is_none() && state.sharing.may_write() {
             let written = socket::send_now(&end.socket, &[IoSlice::new(data)]);
             match self.or_dropped(end, state, written, data.len()) {
                 Ok(bytes) => {
@@ -501,6 +517,9 @@ impl Streams {
         written: Result<usize, SysError>,
         length: usize,
     ) -> Result<usize, SysError> {
+        if let Ok(length) = written {
+            self.note_written(end, state, length);
+        }
         let refused =
             matches!(written, Err(SysError { errno: libc::EPIPE | libc::ECONNRESET, .. }));
         if !refused || state.flow.has_ended() {
@@ -512,7 +531,8 @@ impl Streams {
         }
         // A closing is told after its last bytes. It shuts nothing down: a socket that was lent can have other holders.
         // But without room that would never be, if the other program only writes.
-        let is_told_later = state.flow.room() > 0 && socket::is_hung_up(&end.socket);
+        let is_told_later =
+            state.flow.room() > 0 && !state.sharing.is_lender() && socket::is_hung_up(&end.socket);
         if !is_told_later && !std::mem::replace(&mut state.deaf, true) {
             self.post(end.peer, encode(end.id, Note::Deaf));
         }
@@ -538,7 +558,8 @@ impl Streams {
         if state.over {
             return;
         }
-        while let Some(piece) = state.flow.next() {
+        self.pump_borrower(end, &mut state);
+        while let Some(piece) = state.flow.next().filter(|_| state.sharing.may_write()) {
             let written = if state.flow.next_passes() == 0 {
                 let (written, length) =
                     (socket::send_now(&end.socket, &[IoSlice::new(piece)]), piece.len());
@@ -558,7 +579,9 @@ impl Streams {
         }
         if state.flow.pass_end() {
             socket::finish_at_close(&end.socket);
-            if !state.closing {
+            if state.sharing.is_lender() && !state.closing {
+                self.monitor.shut_down(&end.socket);
+            } else if !state.closing {
                 socket::end_writing(&end.socket);
             }
         }
@@ -567,7 +590,11 @@ impl Streams {
             drop(state);
             return self.remove(end);
         }
-        while state.readable && state.passing.may_read() && state.flow.room() > 0 {
+        let may_read = match self.copy_input(end, &mut state) {
+            Ok(may_read) => may_read,
+            Err(errno) => return self.fail(end, state, errno),
+        };
+        while may_read && state.readable && state.passing.may_read() && state.flow.room() > 0 {
             match self.read(end, &mut state) {
                 Ok(true) => {}
                 Ok(false) => break,
@@ -619,6 +646,7 @@ impl Streams {
             Err(SysError { errno: libc::ECONNRESET, .. }) if end.passes => return Ok(true),
             Err(error) => return Err(error.errno),
         };
+        self.report_reads(end, state);
         if read.descriptors {
             self.explain(end, "another process reads from the same socket");
             return Err(libc::EOPNOTSUPP);
@@ -687,6 +715,7 @@ impl Streams {
             if self.epoll.wait(&mut events, None).is_err() {
                 return;
             }
+            self.synchronize();
             for event in events.iter().filter(|event| event.key != STOP) {
                 let end = {
                     let table = self.table();

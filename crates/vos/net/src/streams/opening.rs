@@ -2,12 +2,15 @@
 
 use super::flow::WINDOW;
 use super::messages::{Note, Other, StreamId, encode};
-use super::{State, Streams};
+use super::sharing::Borrower;
+use super::{Sharing, State, Streams};
 use crate::messages::Protocol;
 use dvs_sys::descriptor::{SocketKind, socket_pair};
+use dvs_sys::error::SysError;
+use dvs_sys::inet::SocketInfo;
 use dvs_sys::poll::Epoll;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,9 +45,26 @@ impl Opening {
     /// # Errors
     /// errno.
     pub fn attach_tcp(self, socket: OwnedFd, stand_in: &OwnedFd) -> Result<(), i32> {
-        let watch = Epoll::new().map_err(|error| error.errno)?;
-        watch.add(stand_in, libc::EPOLLOUT as u32, 0).map_err(|error| error.errno)?;
-        self.begin(socket, 0, State { borrower: Some(watch), ..State::default() })
+        let borrower = watch_for_close(stand_in).map_err(|error| error.errno)?;
+        self.begin(socket, 0, State { borrower, ..State::default() })
+    }
+
+    /// The same for any connection from [`Streams::lend_shared`].
+    ///
+    /// # Errors
+    /// errno.
+    pub fn attach_stand_in(self, socket: OwnedFd, stand_in: &OwnedFd) -> Result<(), i32> {
+        let state = || -> Result<State, SysError> {
+            let mut state = State { borrower: watch_for_close(stand_in)?, ..State::default() };
+            if self.streams.monitor.is_enabled() {
+                let inode = dvs_sys::stat::fstat(stand_in)?.inode;
+                let duplicate = dvs_sys::descriptor::duplicate(stand_in.as_fd(), 0)?;
+                state.sharing = Sharing::Borrower(Borrower::new(inode, duplicate));
+            }
+            Ok(state)
+        };
+        let state = state().map_err(|error| error.errno)?;
+        self.begin(socket, 0, state)
     }
 
     fn begin(mut self, socket: OwnedFd, program: u32, mut state: State) -> Result<(), i32> {
@@ -84,6 +104,16 @@ impl Opening {
         // What is done with it works with every kind of stream.
         Ok(ours.into())
     }
+}
+
+/// Watches a TCP socket without keeping it open. A Unix socket needs no watch.
+fn watch_for_close(stand_in: &OwnedFd) -> Result<Option<Epoll>, SysError> {
+    if SocketInfo::of(stand_in)?.family == libc::AF_UNIX {
+        return Ok(None);
+    }
+    let watch = Epoll::new()?;
+    watch.add(stand_in, libc::EPOLLOUT as u32, 0)?;
+    Ok(Some(watch))
 }
 
 /// Two connected sockets which, unlike those of unix, can be reset.

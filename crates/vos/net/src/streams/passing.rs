@@ -7,7 +7,8 @@
 
 use super::flow::{MAX_DESCRIPTORS, MAX_RECORD, PIECE};
 use super::messages::{Note, Other, Parcel, StreamId, decode, encode};
-use super::{End, Opening, State, Streams};
+use super::sharing::Lender;
+use super::{COPY_WINDOW, End, Opening, Sharing, State, Streams};
 use dvs_sys::descriptor::{self, DONT_WAIT};
 use dvs_sys::socket;
 use std::collections::VecDeque;
@@ -61,6 +62,11 @@ pub(super) struct Passing {
 impl Passing {
     pub(super) fn may_read(&self) -> bool {
         !self.taking
+    }
+
+    /// Closes the descriptors of the next message. False if they are still being made.
+    pub(super) fn discard_next(&mut self) -> bool {
+        self.waiting.front().is_some_and(Option::is_some) && self.waiting.pop_front().is_some()
     }
 }
 
@@ -136,11 +142,20 @@ impl Streams {
     }
 
     fn take(self: &Arc<Self>, end: &Arc<End>) {
-        let room = end.state().flow.room();
-        let mut buffer = vec![0; if end.records { MAX_RECORD } else { room.min(PIECE) }];
+        let state = end.state();
+        let (room, is_shared) = (state.flow.room(), state.sharing.is_lender());
+        drop(state);
+        let (most, peek) = if is_shared { (COPY_WINDOW, libc::MSG_PEEK) } else { (PIECE, 0) };
+        let mut buffer = vec![0; if end.records { MAX_RECORD } else { room.min(most) }];
         let socket = end.socket.as_fd();
-        let taken = descriptor::receive(socket, &mut buffer, MAX_DESCRIPTORS, DONT_WAIT);
+        let taken = descriptor::receive(socket, &mut buffer, MAX_DESCRIPTORS, DONT_WAIT | peek);
         let taken = match taken {
+            // Another holder has received the message.
+            Ok(taken) if is_shared && taken.descriptors.is_empty() && !taken.truncated => {
+                let mut state = end.state();
+                state.passing.taking = false;
+                return self.pump(end, state);
+            }
             Ok(taken) => taken,
             Err(error) => {
                 let mut state = end.state();
@@ -156,6 +171,8 @@ impl Streams {
         let count = taken.descriptors.len();
         let content = if taken.truncated {
             Err("there are too many".to_owned())
+        } else if is_shared {
+            self.doors.pack_peeked(end.peer, taken.descriptors)
         } else {
             self.doors.pack(end.peer, taken.descriptors)
         };
@@ -163,6 +180,8 @@ impl Streams {
             Ok(content) => content,
             Err(reason) => {
                 self.doors.descriptors_refused(end.program, &reason);
+                // After an end of file, the other node still delivers the earlier messages.
+                self.post(end.peer, encode(end.id, Note::End));
                 return self.fail(end, end.state(), libc::EOPNOTSUPP);
             }
         };
@@ -172,6 +191,8 @@ impl Streams {
             return self.doors.returned(end.peer, &content);
         }
         state.flow.sent(data.len(), count);
+        self.note_copied(end, &mut state, data);
+        self.report_reads(end, &mut state);
         let parcel = Parcel { count: u16::try_from(count).unwrap_or(u16::MAX), content: &content };
         self.post(end.peer, encode(end.id, Note::Passing(parcel, data)));
         state.passing.taking = false;
@@ -268,11 +289,38 @@ impl Streams {
     /// # Errors
     /// errno.
     pub fn lend(self: &Arc<Self>, to: u16, socket: OwnedFd, program: u32) -> Result<StreamId, i32> {
+        self.lend_as(to, (socket, program), Sharing::Exclusive)
+    }
+
+    /// As [`Streams::lend`], for a connection that other programs may hold too. The other node calls
+    /// [`Opening::attach_stand_in`]. `is_queued`: see [`super::Doors::pack_peeked`].
+    ///
+    /// # Errors
+    /// errno.
+    pub fn lend_shared(
+        self: &Arc<Self>,
+        to: u16,
+        socket: OwnedFd,
+        is_queued: bool,
+    ) -> Result<StreamId, i32> {
+        if !self.monitor.is_enabled() {
+            return self.lend(to, socket, 0);
+        }
+        let inode = dvs_sys::stat::fstat(&socket).map_err(|error| error.errno)?.inode;
+        self.lend_as(to, (socket, 0), Sharing::Lender(Lender::new(inode, is_queued)))
+    }
+
+    fn lend_as(
+        self: &Arc<Self>,
+        to: u16,
+        (socket, program): (OwnedFd, u32),
+        sharing: Sharing,
+    ) -> Result<StreamId, i32> {
         self.forget_unwanted(super::TAKE_LIMIT);
         // Whoever had it may have used that, and we look ahead, too.
         socket::forget_looks(&socket);
         let id = self.new_id();
-        self.enter(id, to, (socket, program), State::default())?;
+        self.enter(id, to, (socket, program), State { sharing, ..State::default() })?;
         Ok(id)
     }
 

@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Sender, channel};
 
 /// Both nodes' engines, by node less one.
-type Nodes = Arc<Mutex<Vec<Arc<Streams>>>>;
+pub(super) type Nodes = Arc<Mutex<Vec<Arc<Streams>>>>;
 
 struct Channel {
     from: u16,
@@ -33,7 +33,7 @@ impl StreamTransport for Channel {
 
 /// Gives out one end of a pair each time; the test has the other.
 #[derive(Default)]
-struct Pairs {
+pub(super) struct Pairs {
     ends: Mutex<Vec<OwnedFd>>,
     /// Descriptors on their way, each message's at its number.
     packed: Mutex<Vec<Vec<OwnedFd>>>,
@@ -77,7 +77,7 @@ impl Doors for Pairs {
     }
 }
 
-fn two_nodes() -> (Nodes, Arc<Pairs>) {
+pub(super) fn two_nodes() -> (Nodes, Arc<Pairs>) {
     let (nodes, pairs) = (Nodes::default(), Arc::new(Pairs::default()));
     for node in 1..=2 {
         let (sender, receiver) = channel::<(u16, Vec<u8>)>();
@@ -118,7 +118,7 @@ fn connected(nodes: &Nodes, pairs: &Pairs) -> (UnixStream, UnixStream) {
     (client, server)
 }
 
-fn nothing_is_left(nodes: &Nodes) {
+pub(super) fn nothing_is_left(nodes: &Nodes) {
     let start = Instant::now();
     while nodes.lock().unwrap().iter().any(|node| node.count() > 0) {
         assert!(start.elapsed() < Duration::from_secs(60), "a connection is left");
@@ -339,6 +339,18 @@ fn what_cannot_be_passed_ends_the_connection_with_a_reason() {
     assert_eq!(receive(&server, 100).0, b"", "the end");
     nothing_is_left(&nodes);
     assert_eq!(*pairs.returned.lock().unwrap(), [0; 4], "the first one");
+}
+
+#[test]
+fn a_refusal_follows_the_earlier_messages() {
+    let (nodes, pairs) = two_nodes();
+    let (mut client, mut server) = connected(&nodes, &pairs);
+    *pairs.refusal.lock().unwrap() = Some("no reason");
+    client.write_all(&vec![7; WINDOW / 2]).unwrap();
+    descriptor::send(client.as_fd(), b"x", &[client.as_fd()], 0).unwrap();
+    assert_eq!(receive(&client, 100).0, b"", "the end");
+    assert_eq!(server.read_to_end(&mut Vec::new()).unwrap(), WINDOW / 2);
+    nothing_is_left(&nodes);
 }
 
 #[test]

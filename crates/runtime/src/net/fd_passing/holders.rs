@@ -1,0 +1,24 @@
+//! The processes that can hold a passed connection.
+
+use dvs_linux::Personality;
+use dvs_net::streams::SharingHost;
+use std::sync::{Arc, OnceLock, Weak};
+
+pub(crate) struct ConnectionHolders {
+    /// The host pids of the container's pid 1 and of its launcher.
+    pub(crate) roots: (u32, u32),
+    pub(crate) personality: Arc<OnceLock<Weak<Personality>>>,
+}
+
+impl SharingHost for ConnectionHolders {
+    fn processes(&self) -> Vec<u32> {
+        let (init, launcher) = self.roots;
+        dvs_container::pids::for_listing(init, launcher).into_iter().map(|it| it.0).collect()
+    }
+
+    fn report_double_read(&self, process: u32, is_receiver: bool) {
+        if let Some(personality) = self.personality.get().and_then(Weak::upgrade) {
+            personality.report_double_read(process, is_receiver);
+        }
+    }
+}

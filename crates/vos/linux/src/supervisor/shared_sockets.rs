@@ -1,0 +1,76 @@
+//! Sockets that have holders on several nodes.
+
+use super::Personality;
+use super::shared::tell;
+use dvs_sys::process::{pidfd_open, pidfd_send_signal};
+use dvs_sys::seccomp::Notification;
+use dvs_sys::task::TaskStatus;
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::{Duration, Instant};
+
+/// How long `shutdown` waits for output that the socket's peer is not reading. It then completes in the background.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(250);
+
+impl Personality {
+    /// The socket of a `shutdown` that could cut off output of other nodes.
+    fn shared_socket(&self, call: &Notification) -> Option<OwnedFd> {
+        let [number, how] = [0, 1].map(|at| call.arguments[at] as u32 as i32);
+        let connections = self.connections.as_ref()?;
+        if !matches!(how, libc::SHUT_WR | libc::SHUT_RDWR) {
+            return None;
+        }
+        let socket = self.last_caller.duplicate(call.pid, number)?;
+        // Any other file could be in the tree, which this thread must not wait for.
+        dvs_sys::inet::protocol(&socket).ok()?;
+        let inode = dvs_sys::stat::fstat(&socket).ok()?.inode;
+        let is_exported = self.carry.carrier().is_some_and(|it| it.is_exported_socket(inode));
+        (is_exported || connections.is_shared(inode)).then_some(socket)
+    }
+
+    /// Lets a `shutdown` proceed unless its socket has holders on other nodes.
+    pub(crate) fn shutdown_at_once(&self, call: &Notification) -> bool {
+        let is_local = self.shared_socket(call).is_none();
+        if is_local {
+            let _ = self.listener.proceed(call.id);
+        }
+        is_local
+    }
+
+    /// Shuts a socket down after the output of its holders on other nodes.
+    pub(crate) fn shutdown(&self, call: &Notification) {
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+        let is_complete = self.shared_socket(call).is_none_or(|socket| {
+            let inherited = self.carry.carrier().and_then(|it| it.shut_down_after_output(&socket));
+            let passed =
+                self.connections.as_ref().and_then(|it| it.shut_down_after_output(&socket));
+            let is_complete = inherited.iter().chain(&passed).all(|done| {
+                let left = deadline.saturating_duration_since(Instant::now());
+                done.recv_timeout(left) != Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+            });
+            if !is_complete && call.arguments[1] as u32 as i32 == libc::SHUT_RDWR {
+                dvs_sys::socket::end_reading(&socket);
+            }
+            is_complete
+        });
+        let _ = if is_complete {
+            self.listener.proceed(call.id)
+        } else {
+            self.listener.answer(call.id, 0)
+        };
+    }
+
+    /// Reports to a holder of a passed connection that two nodes have read the same bytes. A receiver is killed.
+    pub fn report_double_read(&self, process: u32, is_receiver: bool) {
+        let (Ok(handle), Ok(status)) = (pidfd_open(process), TaskStatus::read(process)) else {
+            return;
+        };
+        let line = format!(
+            "dvs: process {} and one on another node have read the same bytes of a passed connection; run with --place home\n",
+            status.inner_process()
+        );
+        tell(&status, line);
+        if is_receiver {
+            let _ = pidfd_send_signal(handle.as_fd(), libc::SIGKILL);
+        }
+    }
+}
