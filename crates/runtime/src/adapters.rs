@@ -194,9 +194,14 @@ fn attributes(found: &FileAttributes) -> Attributes {
 pub(crate) struct FifoPort {
     pub(crate) client: Arc<Client>,
     pub(crate) launcher: Launcher,
+    pub(crate) tracks_peers: bool,
 }
 
 impl FifoHost for FifoPort {
+    fn tracks_peers(&self) -> bool {
+        self.tracks_peers
+    }
+
     fn open(&self, fifo: FifoId, end: FifoEnd, flags: i32) -> Result<OwnedFd, i32> {
         let inode = InodeId { number: fifo.number, generation: fifo.generation };
         let open = |path: &[u8]| self.launcher.open(path, flags);

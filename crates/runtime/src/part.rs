@@ -368,7 +368,8 @@ impl Part {
             launcher: launcher.clone(),
             launcher_pid: container.launcher_pid,
         }));
-        let fifos = FifoPort { client: Arc::clone(client), launcher };
+        let tracks_peers = description.extensions.level >= Level::SHARED_INIT;
+        let fifos = FifoPort { client: Arc::clone(client), launcher, tracks_peers };
         carrier.bridge_fifos(description.home, Arc::new(fifos));
         carrier.watch_terminals(Arc::new(TerminalPort(Arc::downgrade(&personality))));
         hooks.set_container(&container);

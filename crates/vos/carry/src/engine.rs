@@ -155,7 +155,7 @@ impl State {
     }
 
     fn streams(&self) -> usize {
-        self.home.streams.len() + self.home.cut.len() + self.away.streams.len()
+        self.home.streams.len() + self.home.cuts.len() + self.away.streams.len()
     }
 }
 
@@ -417,7 +417,7 @@ impl Engine {
             CarryMessage::StreamBroken { stream, consumed } => {
                 if state.home_knows_input(from, stream) {
                     state.home_broken(from, stream, consumed, effects);
-                } else {
+                } else if !state.cut_is_acknowledged((from, stream)) {
                     state.away_broken(from, stream, effects);
                 }
             }

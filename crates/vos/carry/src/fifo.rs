@@ -26,6 +26,7 @@
 pub(crate) mod bridge;
 pub(crate) mod core;
 mod openers;
+mod peers;
 mod reader;
 mod register;
 #[cfg(test)]
@@ -95,6 +96,11 @@ pub trait FifoHost: Send + Sync {
 
     /// Whether the thread is still in that call.
     fn is_opening(&self, opener: &Opener) -> bool;
+
+    /// Whether all nodes understand [`FifoMessage::Peers`].
+    fn tracks_peers(&self) -> bool {
+        false
+    }
 }
 
 /// What nodes say to each other of one FIFO.
@@ -153,4 +159,21 @@ pub enum FifoMessage {
     Confirmed(StreamId),
     /// Nobody reads the stream. That says so itself, too, but can overtake its grant.
     Cut(StreamId),
+    /// About the writers of other nodes, which keep unread data alive.
+    Peers(PeerMessage),
+}
+
+/// A message about the nodes that have writers. An *epoch* is a period in which a node always has one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PeerMessage {
+    /// To the registrar: the sender begins this epoch.
+    Begin(u64),
+    /// From the registrar: this node has begun this epoch.
+    Began(u16, u64),
+    /// From the reader's node: this node had a stream when the last reader left.
+    Connected(u16),
+    /// Asks whether the receiver's epoch continues.
+    Probe(u64),
+    /// The answer.
+    Probed(bool),
 }

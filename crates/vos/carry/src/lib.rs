@@ -61,7 +61,7 @@ pub use engine::{
 };
 pub use exporter::Exporter;
 pub use fifo::{
-    FifoEnd, FifoHost, FifoId, FifoMessage, FifoRefusal, MAX_FIFOS, Opener,
+    FifoEnd, FifoHost, FifoId, FifoMessage, FifoRefusal, MAX_FIFOS, Opener, PeerMessage,
 };
 pub use identity::{IdMap, IdRange, OVERFLOW_ID};
 pub use importer::{ImportError, Importer};

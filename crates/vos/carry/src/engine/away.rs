@@ -301,6 +301,7 @@ impl State {
             self.away_remove((from, stream));
             if let Some(Fifo { id, over, rest }) = fifo {
                 self.away.rests.expect(id, ((from, stream), over), rest);
+                effects.post(from, CarryMessage::StreamBroken { stream, consumed: 0 });
                 effects.post(from, CarryMessage::StreamEnd { stream });
             }
             self.away_check_drain(program, effects);

@@ -127,12 +127,17 @@ impl Engine {
         self.locked(|state, effects| state.home_resume(stream, effects));
     }
 
-    /// Ends it instead. What `reader` finds in the FIFO goes back to the writers' node.
-    pub(crate) fn cut_fifo(&self, stream: StreamId, reader: Option<OwnedFd>) {
+    /// Ends streams instead. What `reader` finds in the FIFO goes back to one of the writers' nodes.
+    pub(crate) fn cut_fifo(&self, streams: &[StreamId], reader: Option<OwnedFd>) {
         self.locked(|state, effects| {
             let piped = reader.map(|reader| state.empty_pipe(&reader)).unwrap_or_default();
-            state.home_cut(stream, piped, effects);
+            state.home_cut(streams, piped, effects);
         });
+    }
+
+    /// Where the writers are: whether unread data has come back.
+    pub(crate) fn has_unread_fifo(&self, fifo: FifoId) -> bool {
+        self.locked(|state, _| state.away.rests.contains(fifo))
     }
 
     /// Where the writers are: drops what was not read of them.

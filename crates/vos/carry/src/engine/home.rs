@@ -111,7 +111,7 @@ pub(super) struct Placed {
 pub(super) struct Home {
     pub(super) streams: HashMap<StreamId, Stream>,
     /// Streams into FIFOs that nobody reads any more.
-    pub(super) cut: HashMap<StreamId, Cut>,
+    pub(super) cuts: Vec<Cut>,
     pub(super) descriptions: HashMap<DescriptionId, Description>,
     /// What is typed into terminals, by their output's stream.
     pub(super) keyboards: HashMap<StreamId, Typed>,
@@ -339,7 +339,7 @@ impl State {
             return;
         };
         if core.data(records, bytes).is_err() {
-            self.home_cut(stream, Vec::new(), effects);
+            self.home_cut(&[stream], Vec::new(), effects);
         } else {
             self.home_pump(stream, effects);
         }
@@ -566,7 +566,7 @@ impl State {
                     unread();
                 }
             }
-            _ => self.home_cut(stream, Vec::new(), effects),
+            _ => self.home_cut(&[stream], Vec::new(), effects),
         }
     }
 
@@ -583,23 +583,25 @@ impl State {
         found.paused = false;
         match self.epoll.add(&found.fd, found.events, found.key) {
             Ok(()) => self.home_pump_output(stream, effects),
-            Err(_) => self.home_cut(stream, Vec::new(), effects),
+            Err(_) => self.home_cut(&[stream], Vec::new(), effects),
         }
     }
 
-    /// Ends an output stream from here; `piped` is what its FIFO had in it.
-    pub(super) fn home_cut(&mut self, stream: StreamId, piped: Vec<u8>, effects: &mut Effects) {
-        let Some(found) = self.home.streams.get_mut(&stream) else { return };
-        let (to, program) = (found.to, found.program);
-        if let (Kind::Output { core, .. }, Some(_)) = (&mut found.kind, &found.unread)
-            && !core.has_ended()
-        {
-            let core = std::mem::replace(core, OutputReceiver::new(0));
-            self.home.cut.insert(stream, Cut { to, piped, core });
+    /// Ends output streams from here; `piped` is what their FIFO had in it.
+    pub(super) fn home_cut(&mut self, streams: &[StreamId], piped: Vec<u8>, effects: &mut Effects) {
+        let mut cut = Cut::new(piped);
+        for &stream in streams {
+            let Some(found) = self.home.streams.get_mut(&stream) else { continue };
+            let (to, program) = (found.to, found.program);
+            if let (Kind::Output { core, .. }, Some(_)) = (&mut found.kind, &found.unread) {
+                cut.add((to, stream), std::mem::replace(core, OutputReceiver::new(0)));
+            }
+            effects.post(to, CarryMessage::StreamBroken { stream, consumed: 0 });
+            self.home_remove(stream, effects);
+            self.home_check_drain(program, effects);
         }
-        effects.post(to, CarryMessage::StreamBroken { stream, consumed: 0 });
-        self.home_remove(stream, effects);
-        self.home_check_drain(program, effects);
+        self.home.cuts.push(cut);
+        self.complete_cuts(effects);
     }
 
     fn home_pump_input(&mut self, stream: StreamId, effects: &mut Effects) {
@@ -762,7 +764,7 @@ impl State {
             .partition(|(_, description)| description.to == node);
         self.home.descriptions = kept;
         effects.close::<HashMap<_, _>>(gone);
-        self.home.cut.retain(|_, cut| cut.to != node);
+        self.cuts_lose_node(node, effects);
         self.home_readers_gone(node, effects);
         let streams: Vec<StreamId> = self
             .home

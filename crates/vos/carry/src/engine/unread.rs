@@ -1,11 +1,11 @@
 //! What the last reader of a FIFO leaves unread. A kernel keeps it for the next reader as long as a writer has the FIFO
-//! open (fifo(7)); but the next reader may be on another node. So it goes back to the writers' node, which knows when they
-//! are gone, and is the first thing that their next stream sends.
+//! open (fifo(7)); but the next reader may be on another node. So it goes back to a node with writers, which finds out
+//! when all are gone, and is the first thing that its next stream sends.
 //!
 //! 1. Nobody reads: the stream *pauses*, and the bridge decides, since it knows who is about to open.
-//! 2. It *cuts* the stream: the pipe is emptied and closed, and the writers' node hears `StreamBroken`.
-//! 3. That answers `StreamEnd`, behind all that it has sent.
-//! 4. The bytes go back as `StreamData`, and then `StreamEnd`.
+//! 2. It *cuts* all streams: the pipe is emptied and closed, and the writers' nodes hear `StreamBroken`.
+//! 3. Each answers `StreamBroken` and `StreamEnd`, behind all that it has sent.
+//! 4. The bytes go back to one of them as `StreamData`, and then all get `StreamEnd`.
 
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
@@ -16,18 +16,51 @@ use crate::core::OutputReceiver;
 use crate::fifo::FifoId;
 use crate::messages::{CarryMessage, MAX_RECORD, MAX_STREAM_DATA, StreamId};
 
-/// Most FIFOs of which a node keeps what was not read; the oldest is dropped.
-const MAX_RESTS: usize = 64;
-/// Most bytes that are kept of one: the largest pipe of an ordinary user, and as much again for what was under way.
-const MAX_REST: usize = 2 << 20;
+/// Most bytes that a node keeps of all FIFOs together.
+const MAX_REST: usize = 128 << 20;
 
-/// Where the FIFO is read: a stream that was cut, until its sender has ended it.
+/// Where the FIFO is read: the streams that were cut together, until all senders have ended them.
 pub(super) struct Cut {
-    pub(super) to: u16,
     /// What was in the pipe.
-    pub(super) piped: Vec<u8>,
-    /// What was not yet, and what still comes.
-    pub(super) core: OutputReceiver,
+    piped: Vec<u8>,
+    streams: Vec<CutStream>,
+}
+
+struct CutStream {
+    name: (u16, StreamId),
+    /// What was not yet in the pipe, and what still comes.
+    core: OutputReceiver,
+    /// Its sender had not ended it before the cut, and so accepts returned data.
+    is_acknowledged: bool,
+}
+
+impl Cut {
+    pub(super) fn new(piped: Vec<u8>) -> Cut {
+        Cut { piped, streams: Vec::new() }
+    }
+
+    pub(super) fn add(&mut self, name: (u16, StreamId), core: OutputReceiver) {
+        self.streams.push(CutStream { name, core, is_acknowledged: false });
+    }
+
+    fn return_data(mut self, effects: &mut Effects) {
+        for CutStream { core, .. } in &mut self.streams {
+            while let Some(bytes) = core.next(MAX_RECORD) {
+                self.piped.extend_from_slice(bytes);
+                core.wrote(bytes.len());
+            }
+        }
+        // Older releases do not acknowledge.
+        let receiver = self.streams.iter().find(|it| it.is_acknowledged).or(self.streams.first());
+        let Some((to, stream)) = receiver.map(|it| it.name) else { return };
+        for bytes in self.piped.chunks(MAX_STREAM_DATA) {
+            let (records, bytes) = (Vec::new(), bytes.to_vec());
+            effects.post(to, CarryMessage::StreamData { stream, records, bytes });
+        }
+        for CutStream { name: (to, stream), .. } in self.streams {
+            effects.post(to, CarryMessage::StreamEnd { stream });
+        }
+    }
 }
 
 /// Where the writers are: what was not read of one FIFO.
@@ -48,7 +81,7 @@ impl Rest {
     }
 }
 
-/// All of them, the oldest first.
+/// At most one for each FIFO that has writers on this node, which bounds their number.
 #[derive(Default)]
 pub(super) struct Rests(VecDeque<Rest>);
 
@@ -61,11 +94,6 @@ impl Rests {
         unsent: VecDeque<u8>,
     ) {
         self.take(fifo);
-        if self.0.len() >= MAX_RESTS
-            && let Some(mut oldest) = self.0.pop_front()
-        {
-            oldest.end();
-        }
         self.0.push_back(Rest { fifo, from: Some(from), back: Vec::new(), unsent });
     }
 
@@ -75,9 +103,16 @@ impl Rests {
 
     /// Bytes of a stream have come back, if it is one of these.
     pub(super) fn add(&mut self, name: (u16, StreamId), bytes: &[u8]) {
+        let used = self.0.iter().map(|rest| rest.back.len() + rest.unsent.len()).sum();
+        let room = MAX_REST.saturating_sub(used);
         if let Some(rest) = self.coming(name) {
-            let room = MAX_REST.saturating_sub(rest.back.len() + rest.unsent.len());
-            rest.back.extend(bytes.iter().take(room));
+            if bytes.len() > room {
+                log::error!(
+                    "FIFOs without a reader hold over {} MiB; further data is dropped",
+                    MAX_REST >> 20
+                );
+            }
+            rest.back.extend_from_slice(&bytes[..bytes.len().min(room)]);
         }
     }
 
@@ -95,12 +130,17 @@ impl Rests {
         }
     }
 
+    pub(super) fn contains(&self, fifo: FifoId) -> bool {
+        self.0.iter().any(|rest| rest.fifo == fifo)
+    }
+
     /// What is kept of a FIFO; it is not any more.
     pub(super) fn take(&mut self, fifo: FifoId) -> VecDeque<u8> {
         let at = self.0.iter().position(|rest| rest.fifo == fifo);
         let Some(mut rest) = at.and_then(|at| self.0.remove(at)) else { return VecDeque::new() };
         rest.end();
-        rest.back.into_iter().chain(rest.unsent).collect()
+        rest.back.extend(rest.unsent);
+        rest.back.into()
     }
 }
 
@@ -116,30 +156,42 @@ impl State {
         piped
     }
 
+    fn cut_stream(&mut self, name: (u16, StreamId)) -> Option<&mut CutStream> {
+        self.home.cuts.iter_mut().flat_map(|cut| &mut cut.streams).find(|it| it.name == name)
+    }
+
     /// Bytes (or the end) of a stream, if it is one that was cut.
     pub(super) fn cut_hears(
         &mut self,
-        (from, stream): (u16, StreamId),
+        name: (u16, StreamId),
         bytes: Option<&[u8]>,
         effects: &mut Effects,
     ) -> bool {
-        let Some(cut) = self.home.cut.get_mut(&stream).filter(|cut| cut.to == from) else {
-            return false;
-        };
-        if bytes.is_some_and(|bytes| cut.core.data(Vec::new(), bytes.to_vec()).is_ok()) {
-            return true;
+        let Some(CutStream { core, .. }) = self.cut_stream(name) else { return false };
+        if bytes.is_none_or(|bytes| core.data(Vec::new(), bytes.to_vec()).is_err()) {
+            core.end();
+            self.complete_cuts(effects);
         }
-        while let Some(bytes) = cut.core.next(MAX_RECORD) {
-            cut.piped.extend_from_slice(bytes);
-            cut.core.wrote(bytes.len());
-        }
-        for bytes in cut.piped.chunks(MAX_STREAM_DATA) {
-            let (records, bytes) = (Vec::new(), bytes.to_vec());
-            effects.post(from, CarryMessage::StreamData { stream, records, bytes });
-        }
-        effects.post(from, CarryMessage::StreamEnd { stream });
-        self.home.cut.remove(&stream);
         true
+    }
+
+    /// Notes that a sender has learned of the cut. False if the stream was not cut.
+    pub(super) fn cut_is_acknowledged(&mut self, name: (u16, StreamId)) -> bool {
+        self.cut_stream(name).map(|stream| stream.is_acknowledged = true).is_some()
+    }
+
+    pub(super) fn cuts_lose_node(&mut self, node: u16, effects: &mut Effects) {
+        let streams = self.home.cuts.iter_mut().flat_map(|cut| &mut cut.streams);
+        for stream in streams.filter(|it| it.name.0 == node) {
+            stream.core.end();
+            stream.is_acknowledged = false;
+        }
+        self.complete_cuts(effects);
+    }
+
+    pub(super) fn complete_cuts(&mut self, effects: &mut Effects) {
+        let is_complete = |cut: &mut Cut| cut.streams.iter().all(|it| it.core.has_ended());
+        self.home.cuts.extract_if(.., is_complete).for_each(|cut| cut.return_data(effects));
     }
 }
 
@@ -174,11 +226,11 @@ mod tests {
     #[test]
     fn rests_are_bounded_and_each_stream_is_over_once() {
         let (mut rests, over) = (Rests::default(), Arc::default());
-        let all = 0..=MAX_RESTS as u64;
+        let all = 0..100;
         let fifos: Vec<_> = all.map(|number| expect(&mut rests, number, b"x", &over)).collect();
-        rests.add((2, StreamId(1)), &vec![0; 2 * MAX_REST]);
+        rests.add((2, StreamId(1)), &vec![0; MAX_REST + 1]);
         let kept: Vec<usize> = fifos.iter().map(|fifo| rests.take(*fifo).len()).collect();
-        assert_eq!(kept[..3], [0, MAX_REST, 1]);
-        assert_eq!(over.load(Ordering::Relaxed), MAX_RESTS + 1);
+        assert_eq!(kept[..3], [1, MAX_REST - 99, 1]);
+        assert_eq!(over.load(Ordering::Relaxed), 100);
     }
 }

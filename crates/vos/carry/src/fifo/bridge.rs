@@ -143,6 +143,7 @@ impl Bridge {
             guards: HashMap::new(),
             held: HashMap::new(),
             spares: HashMap::new(),
+            retained: HashMap::new(),
         };
         let mut interval = SOON;
         let (mut ticking, mut ticked) = (false, Instant::now());
@@ -192,6 +193,8 @@ struct Doing<'a> {
     held: HashMap<(FifoId, FifoEnd), OwnedFd>,
     /// Copies of the reading ends of streams, and since when these are over.
     spares: HashMap<FifoId, (OwnedFd, Option<Instant>)>,
+    /// Write descriptors of writers' ends without a stream, which keep their data after the last program closes.
+    retained: HashMap<FifoId, OwnedFd>,
 }
 
 impl Doing<'_> {
@@ -215,12 +218,24 @@ impl Doing<'_> {
         }
         opened.ok()
     }
+
+    /// Keeps the data of a writers' end, if it has any, after `reader` is closed.
+    fn retain(&mut self, fifo: FifoId, reader: &OwnedFd) {
+        if dvs_sys::pipe::available(reader).is_ok_and(|bytes| bytes > 0) {
+            self.retained.extend(self.open(fifo, FifoEnd::Writers, WRITE).map(|it| (fifo, it)));
+        }
+    }
+}
+
+fn is_hung_up(reader: &OwnedFd) -> bool {
+    dvs_sys::poll::one(reader, 0, Some(Duration::ZERO)) != Ok(0)
 }
 
 impl World for Doing<'_> {
     fn post(&mut self, to: u16, fifo: FifoId, what: FifoMessage) {
         log::trace!("FIFO {}: to node {to}: {what:?}", fifo.number);
-        if let Some(engine) = self.bridge.engine.upgrade() {
+        let is_known = !matches!(what, FifoMessage::Peers(_)) || self.bridge.host.tracks_peers();
+        if let Some(engine) = self.bridge.engine.upgrade().filter(|_| is_known) {
             engine.send(to, CarryMessage::Fifo { fifo, what });
         }
     }
@@ -259,9 +274,15 @@ impl World for Doing<'_> {
     fn has_writer(&mut self, fifo: FifoId) -> bool {
         // That keeps the bytes of writers that are gone.
         if let Some((spare, _)) = self.spares.get(&fifo) {
-            return dvs_sys::poll::one(spare, 0, Some(Duration::ZERO)) == Ok(0);
+            return !is_hung_up(spare);
         }
-        self.open(fifo, FifoEnd::Writers, READ).is_some_and(|end| is_written(&end))
+        let Some(reader) = self.open(fifo, FifoEnd::Writers, READ) else { return false };
+        if self.retained.remove(&fifo).is_none() {
+            return is_written(&reader);
+        }
+        let has_writer = !is_hung_up(&reader);
+        self.retain(fifo, &reader);
+        has_writer
     }
 
     fn connect(&mut self, fifo: FifoId, writer: u16) -> Option<(StreamId, u64)> {
@@ -277,13 +298,19 @@ impl World for Doing<'_> {
         }
     }
 
-    fn cut(&mut self, fifo: FifoId, stream: StreamId) {
+    fn cut(&mut self, fifo: FifoId, streams: &[StreamId]) {
         if let Some(engine) = self.bridge.engine.upgrade() {
-            engine.cut_fifo(stream, self.open(fifo, FifoEnd::Real, READ));
+            engine.cut_fifo(streams, self.open(fifo, FifoEnd::Real, READ));
         }
     }
 
+    fn has_unread(&mut self, fifo: FifoId) -> bool {
+        self.retained.contains_key(&fifo)
+            || self.bridge.engine.upgrade().is_some_and(|engine| engine.has_unread_fifo(fifo))
+    }
+
     fn forget(&mut self, fifo: FifoId) {
+        self.retained.remove(&fifo);
         if let Some(engine) = self.bridge.engine.upgrade() {
             engine.forget_fifo(fifo);
         }
@@ -295,6 +322,7 @@ impl World for Doing<'_> {
         let bridge = Arc::clone(self.bridge);
         let over = Box::new(move || bridge.push(Event::Over(fifo, reader, stream)));
         let spare = end.try_clone().ok();
+        self.retained.remove(&fifo);
         let joined = engine.fifo_input((reader, stream), (fifo, end), credit, over);
         self.spares.remove(&fifo);
         self.spares.extend(spare.filter(|_| joined).map(|spare| (fifo, (spare, None))));
@@ -304,8 +332,8 @@ impl World for Doing<'_> {
     fn lingers(&mut self, fifo: FifoId, may: bool) -> bool {
         let since = self.spares.get_mut(&fifo).map(|it| *it.1.get_or_insert_with(Instant::now));
         let lingers = may && since.is_some_and(|since| since.elapsed() < LINGER);
-        if !lingers {
-            self.spares.remove(&fifo);
+        if !lingers && let Some((spare, _)) = self.spares.remove(&fifo) {
+            self.retain(fifo, &spare);
         }
         lingers
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::reader::{Asker, Reader};
 use super::register::Register;
 use super::writer::Writer;
-use super::{FifoEnd, FifoId, FifoMessage, FifoRefusal, MAX_FIFOS, Opener};
+use super::{FifoEnd, FifoId, FifoMessage, FifoRefusal, MAX_FIFOS, Opener, PeerMessage};
 use crate::messages::{DescriptionId, StreamId};
 
 /// FIFOs that are looked at for being out of use whenever a new one is read.
@@ -41,9 +41,11 @@ pub(crate) trait World {
     fn is_read(&mut self, stream: StreamId) -> Option<bool>;
     /// Lets a stream go on if its FIFO was without a reader.
     fn resume(&mut self, stream: StreamId);
-    /// Ends it instead; what was not read goes back to its writers' node, for their next stream.
-    fn cut(&mut self, fifo: FifoId, stream: StreamId);
-    /// Drops what has come back.
+    /// Ends streams instead. What was not read goes back to one of their nodes, for its next stream.
+    fn cut(&mut self, fifo: FifoId, streams: &[StreamId]);
+    /// Whether data has come back, or is left in the writers' end.
+    fn has_unread(&mut self, fifo: FifoId) -> bool;
+    /// Drops that data.
     fn forget(&mut self, fifo: FifoId);
     /// Begins to empty the writers' end into a stream.
     fn join(&mut self, fifo: FifoId, reader: u16, stream: StreamId, credit: u64) -> bool;
@@ -150,7 +152,9 @@ impl Core {
             world.answer(number, Err(FifoRefusal));
         } else {
             let new = || Writer::new(fifo, self.registrar);
-            self.writers.entry(fifo).or_insert_with(new).asks.push(ask);
+            let writer = self.writers.entry(fifo).or_insert_with(new);
+            writer.asks.push(ask);
+            writer.peers.invalidate();
         }
         self.advance(world, fifo);
     }
@@ -215,6 +219,7 @@ impl Core {
             | Said::YieldAsked
             | Said::Waiting
             | Said::Offer(_)
+            | Said::Peers(PeerMessage::Began(..))
                 if from != self.registrar =>
             {
                 return;
@@ -223,6 +228,15 @@ impl Core {
             Said::Yielded(yields) => return self.register.yielded(world, from, fifo, yields),
             Said::Want => return self.register.want(world, from, fifo),
             Said::Withdraw => return self.register.withdraw(from, fifo),
+            Said::Peers(PeerMessage::Begin(epoch)) => {
+                return self.register.begin(world, from, fifo, epoch);
+            }
+            Said::Peers(PeerMessage::Probe(epoch)) => {
+                let continues =
+                    self.writers.get_mut(&fifo).is_some_and(|it| it.continues(world, epoch));
+                // Advancing could start a probe in return, without end.
+                return world.post(from, fifo, Said::Peers(PeerMessage::Probed(continues)));
+            }
             Said::Claimed(result) => self.claimed(world, fifo, result),
             Said::Borrow { ask, writes } => match self.readers.get_mut(&fifo).filter(|it| it.owned)
             {
@@ -247,6 +261,7 @@ impl Core {
             | Said::Call
             | Said::Granted { .. }
             | Said::Confirmed(_)
+            | Said::Peers(_)
             | Said::NoReader => match (self.writers.get_mut(&fifo), what) {
                 (Some(writer), _) => writer.message(world, from, what),
                 (None, Said::Call) => world.post(from, fifo, Said::Settled),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::core::{Ask, World};
-use super::{FifoEnd, FifoId, FifoMessage, Opener, openers};
+use super::{FifoEnd, FifoId, FifoMessage, Opener, PeerMessage, openers};
 use crate::messages::StreamId;
 
 /// Who wants to read.
@@ -124,23 +124,37 @@ impl Reader {
     /// Cuts the streams that nobody reads. False: they stay for a reader that is on its way, which would see an end of
     /// the file otherwise.
     fn review_streams(&mut self, world: &mut dyn World) -> bool {
-        let mut is_decided = true;
+        let (mut is_decided, mut unread) = (true, BTreeMap::new());
         self.streams.retain(|&stream, &mut writer| {
             match world.is_read(stream) {
                 None => return false,
                 Some(true) => world.resume(stream),
                 Some(false) if !self.openers.is_empty() => is_decided = false,
                 Some(false) => {
-                    world.cut(self.fifo, stream);
-                    world.post(writer, self.fifo, FifoMessage::Cut(stream));
+                    unread.insert(stream, writer);
                     return false;
                 }
             }
             true
         });
+        if !unread.is_empty() {
+            self.cut(world, &unread);
+        }
         // Of the end of its stream a node hears in any case.
         self.connecting.retain(|_, its| its.is_none_or(|it| self.streams.contains_key(&it)));
         is_decided
+    }
+
+    fn cut(&self, world: &mut dyn World, streams: &BTreeMap<StreamId, u16>) {
+        for writer in streams.values() {
+            for other in streams.values().filter(|other| *other != writer) {
+                world.post(*writer, self.fifo, FifoMessage::Peers(PeerMessage::Connected(*other)));
+            }
+        }
+        world.cut(self.fifo, &Vec::from_iter(streams.keys().copied()));
+        for (stream, writer) in streams {
+            world.post(*writer, self.fifo, FifoMessage::Cut(*stream));
+        }
     }
 
     /// Lets in the writers that wait, if there is a reader.

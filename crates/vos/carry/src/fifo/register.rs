@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::core::World;
-use super::{FifoId, FifoMessage, MAX_FIFOS};
+use super::{FifoId, FifoMessage, MAX_FIFOS, PeerMessage};
 
 #[derive(Debug, Default)]
 struct Registered {
     reader: Option<u16>,
     /// Nodes that may have writers.
     writers: BTreeSet<u16>,
+    /// The latest epoch of each of them that has reported one.
+    epochs: BTreeMap<u16, u64>,
     /// Nodes that want to read while another one may.
     claims: Vec<u16>,
 }
@@ -71,8 +73,26 @@ impl Register {
         world.post(from, fifo, reader.map_or(FifoMessage::Waiting, FifoMessage::Offer));
     }
 
+    /// Introduces a node's new epoch and those of the others to each other.
+    pub(super) fn begin(&mut self, world: &mut dyn World, from: u16, fifo: FifoId, epoch: u64) {
+        let Some(registered) = self.entry(fifo) else { return };
+        let is_new = registered.epochs.remove(&from).is_none();
+        let began = |node, epoch| FifoMessage::Peers(PeerMessage::Began(node, epoch));
+        for (node, other) in &registered.epochs {
+            world.post(*node, fifo, began(from, epoch));
+            if is_new {
+                world.post(from, fifo, began(*node, *other));
+            }
+        }
+        registered.writers.insert(from);
+        registered.epochs.insert(from, epoch);
+    }
+
     pub(super) fn withdraw(&mut self, from: u16, fifo: FifoId) {
-        self.0.entry(fifo).and_modify(|registered| _ = registered.writers.remove(&from));
+        self.0.entry(fifo).and_modify(|registered| {
+            registered.writers.remove(&from);
+            registered.epochs.remove(&from);
+        });
         self.tidy(fifo);
     }
 

@@ -2,7 +2,7 @@
 //! the kernel's pipes as a model, threads that open, close and die, and every event in random order.
 //! `DVS_SEED` replays one seed, `DVS_SEEDS` says how many.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use super::core::{Core, Loan, MAX_CLAIMS, UNSWEPT, World};
 use super::{FifoEnd as End, FifoId, FifoMessage, FifoRefusal, Opener};
@@ -66,6 +66,9 @@ struct Model {
     /// The nodes of ends that were lent and have not arrived.
     loans: Vec<u16>,
     streams: u64,
+    /// Nodes that hold unread data, and those that have sent theirs to a reader.
+    unread: BTreeSet<u16>,
+    delivered: BTreeSet<u16>,
 }
 
 impl Model {
@@ -210,21 +213,28 @@ impl World for At<'_> {
         self.model.paused.retain(|it| *it != stream);
     }
 
-    fn cut(&mut self, _: FifoId, stream: StreamId) {
+    fn cut(&mut self, _: FifoId, streams: &[StreamId]) {
         let is_near = |it: &Thread| {
             it.node == self.node && !it.writes && !matches!(it.state, State::Asking | State::Gone)
         };
         assert!(!self.model.threads.iter().any(is_near), "a reader sees an end that is none");
-        self.resume(stream);
-        if let Some(writer) = self.model.end_outgoing(self.node, stream) {
-            self.model.post(self.node, writer, Wire::Broken(stream));
+        for &stream in streams {
+            self.resume(stream);
+            if let Some(writer) = self.model.end_outgoing(self.node, stream) {
+                self.model.post(self.node, writer, Wire::Broken(stream));
+            }
         }
+    }
+
+    fn has_unread(&mut self, _: FifoId) -> bool {
+        self.model.unread.contains(&self.node)
     }
 
     fn forget(&mut self, _: FifoId) {
         let node = self.node;
         let has = |it: &Thread| it.node == node && it.writes && it.state == State::Has;
         assert!(!self.model.threads.iter().any(has), "bytes are dropped that a writer keeps");
+        self.model.unread.remove(&node);
     }
 
     fn join(&mut self, _: FifoId, reader: u16, stream: StreamId, _: u64) -> bool {
@@ -232,6 +242,7 @@ impl World for At<'_> {
         self.model.wake(self.node, End::Writers, true);
         self.model.incoming.push((self.node, reader, stream));
         self.model.spares.insert(self.node, 3);
+        self.model.delivered.extend(self.model.unread.take(&self.node));
         true
     }
 
@@ -553,6 +564,45 @@ fn an_open_finds_just_the_other_ends_that_are_open() {
 }
 
 #[test]
+fn unread_data_lasts_exactly_as_long_as_any_node_has_a_writer() {
+    for seed in seeds() {
+        let (mut random, mut cluster) = (Random(seed), Cluster::new());
+        let open = |cluster: &mut Cluster, random: &mut Random, writes| {
+            cluster.opens(1 + random.below(usize::from(NODES)) as u16, writes, writes);
+            cluster.settle(random);
+            cluster.model.threads.len() - 1
+        };
+        let writers = |model: &Model| {
+            let is_open = |it: &(usize, &Thread)| it.1.writes && it.1.state != State::Gone;
+            Vec::from_iter(model.threads.iter().enumerate().filter(is_open).map(|it| it.0))
+        };
+        let mut reader = open(&mut cluster, &mut random, false);
+        for _ in 0..4 {
+            (0..=random.below(3)).for_each(|_| _ = open(&mut cluster, &mut random, true));
+            let model = &mut cluster.model;
+            let nodes = writers(model).into_iter().map(|it| model.threads[it].node);
+            let mut expected = BTreeSet::from_iter(nodes.filter(|_| random.below(3) > 0));
+            model.unread.clone_from(&expected);
+            model.threads[reader].state = State::Gone;
+            cluster.settle(&mut random);
+            for _ in 0..random.below(10) {
+                let all = writers(&cluster.model);
+                if all.is_empty() || random.below(3) == 0 {
+                    open(&mut cluster, &mut random, true);
+                    continue;
+                }
+                cluster.model.threads[all[random.below(all.len())]].state = State::Gone;
+                expected.retain(|_| all.len() > 1);
+            }
+            reader = open(&mut cluster, &mut random, false);
+            assert_eq!(std::mem::take(&mut cluster.model.delivered), expected, "seed {seed}");
+            assert!(cluster.model.unread.is_empty(), "seed {seed}");
+            cluster.check();
+        }
+    }
+}
+
+#[test]
 fn two_that_close_as_soon_as_they_are_in_meet_each_time() {
     for seed in seeds() {
         let (mut random, mut cluster) = (Random(seed), Cluster::new());
@@ -692,7 +742,10 @@ fn fifos_out_of_use_are_given_up() {
         fn guard(&mut self, _: FifoId) {}
         fn unguard(&mut self, _: FifoId) {}
         fn resume(&mut self, _: StreamId) {}
-        fn cut(&mut self, _: FifoId, _: StreamId) {}
+        fn cut(&mut self, _: FifoId, _: &[StreamId]) {}
+        fn has_unread(&mut self, _: FifoId) -> bool {
+            false
+        }
         fn forget(&mut self, _: FifoId) {}
         fn decline(&mut self, _: u16, _: StreamId) {}
     }

@@ -4,7 +4,8 @@
 //! a question of its own, and one question is under way at a time.
 
 use super::core::{Ask, World};
-use super::{FifoEnd, FifoId, FifoMessage, Opener, openers};
+use super::peers::Peers;
+use super::{FifoEnd, FifoId, FifoMessage, Opener, PeerMessage, openers};
 use crate::messages::StreamId;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -38,6 +39,9 @@ pub(super) struct Writer {
     lingers: bool,
     /// The node whose readers wait until these writers are connected, or known to be gone.
     caller: Option<u16>,
+    /// The current epoch of this node's writers; `None` once they were found closed.
+    epoch: Option<u64>,
+    pub(super) peers: Peers,
 }
 
 impl Writer {
@@ -53,6 +57,8 @@ impl Writer {
             held: false,
             lingers: false,
             caller: None,
+            epoch: None,
+            peers: Peers::default(),
         }
     }
 
@@ -75,6 +81,9 @@ impl Writer {
         if std::mem::take(&mut self.held) {
             world.release(fifo, FifoEnd::Writers);
         }
+        if self.peers.has_newcomers() && self.is_open(world) {
+            self.peers.admit_all();
+        }
         match self.stage {
             Stage::Open(reader, stream) if world.flows(reader, stream) => {
                 if self.asks.is_empty() {
@@ -93,16 +102,35 @@ impl Writer {
         true
     }
 
-    fn find_reader(&mut self, world: &mut dyn World) -> bool {
+    fn is_open(&mut self, world: &mut dyn World) -> bool {
         // Not asked while a writer waits in its open: the look would wake it.
-        let is_open = !self.openers.is_empty() || world.has_writer(self.fifo);
+        !self.openers.is_empty() || world.has_writer(self.fifo)
+    }
+
+    /// Whether this node has had a writer ever since this epoch began.
+    pub(super) fn continues(&mut self, world: &mut dyn World, epoch: u64) -> bool {
+        openers::review(&mut self.openers, |opener| world.is_opening(opener));
+        self.epoch == Some(epoch) && self.is_open(world)
+    }
+
+    fn find_reader(&mut self, world: &mut dyn World) -> bool {
+        let is_open = self.is_open(world);
         let is_asked = !self.asks.is_empty() || !self.asked.is_empty();
         self.lingers = world.lingers(self.fifo, is_open && (!is_asked || self.caller.is_some()));
+        let mut is_kept = false;
         if !is_open {
-            // A pipe that nobody has open is empty.
-            world.forget(self.fifo);
+            self.epoch = None;
+            if world.has_unread(self.fifo) {
+                let Some(has_keeper) = self.peers.has_keeper(world, self.fifo) else { return true };
+                is_kept = has_keeper;
+            }
+            if !is_kept {
+                // A pipe that nobody has open is empty.
+                world.forget(self.fifo);
+            }
         }
-        if !is_open && !is_asked {
+        self.peers.admit_all();
+        if !is_open && !is_asked && !is_kept {
             world.post(self.registrar, self.fifo, FifoMessage::Withdraw);
             if let Some(caller) = self.caller {
                 self.answer_call(world, caller);
@@ -120,6 +148,14 @@ impl Writer {
     fn ask(&mut self, world: &mut dyn World, whom: u16, what: FifoMessage, stage: Stage) {
         self.asked.append(&mut self.asks);
         self.stage = stage;
+        if let (None, Some(first)) = (self.epoch, self.asked.first()) {
+            self.epoch = Some(first.number);
+            world.post(
+                self.registrar,
+                self.fifo,
+                FifoMessage::Peers(PeerMessage::Begin(first.number)),
+            );
+        }
         world.post(whom, self.fifo, what);
     }
 
@@ -132,6 +168,7 @@ impl Writer {
     /// Openings go on; without a reader the kernel lets them wait, or fail if they do not want to.
     fn let_in(&mut self, world: &mut dyn World, stage: Stage) {
         self.stage = stage;
+        self.peers.admit_all();
         for Ask { number, opener, .. } in self.asked.drain(..) {
             world.answer(number, Ok(None));
             self.openers.push(opener);
@@ -146,7 +183,17 @@ impl Writer {
 
     pub(super) fn message(&mut self, world: &mut dyn World, from: u16, what: FifoMessage) {
         match (what, self.stage) {
-            (FifoMessage::Call, _) => self.caller = Some(from),
+            (FifoMessage::Call, _) => {
+                self.caller = Some(from);
+                self.peers.invalidate();
+            }
+            (FifoMessage::Peers(PeerMessage::Began(node, epoch)), _) => {
+                self.peers.began(node, epoch);
+            }
+            (FifoMessage::Peers(PeerMessage::Connected(node)), _) => self.peers.admit(node),
+            (FifoMessage::Peers(PeerMessage::Probed(continues)), _) => {
+                self.peers.answered(from, continues);
+            }
             (FifoMessage::Waiting, Stage::Wanted) => self.let_in(world, Stage::Loose),
             (FifoMessage::Offer(reader), Stage::Wanted) => {
                 self.ask(world, reader, FifoMessage::Connect, Stage::Connecting(reader));
@@ -188,6 +235,7 @@ impl Writer {
 
     pub(super) fn node_gone(&mut self, node: u16) {
         self.caller.take_if(|caller| *caller == node);
+        self.peers.node_gone(node);
         if self.stage == Stage::Connecting(node) {
             self.stage = Stage::Loose;
         }
