@@ -560,7 +560,7 @@ impl State {
         body.ended = Some(sent);
         for name in body.streams.clone() {
             if let Some(stand_in) = self.away.terminals.get_mut(&name) {
-                stand_in.held = None;
+                stand_in.release();
             }
             let Some(found) = self.away.streams.get_mut(&name) else { continue };
             match &mut found.kind {

@@ -85,6 +85,18 @@ impl StandIn {
         Ok(StandIn { device, held: Some(slave), newlines, asked: (0, false), keys_since: None })
     }
 
+    /// Closes the slave after the program's exit. A terminal cannot take input back, so unread input is reported on it.
+    pub(super) fn release(&mut self) {
+        if let Some(slave) = self.held.take()
+            && let Ok(count @ 1..) = dvs_sys::pipe::available(&slave)
+        {
+            let line = format!(
+                "dvs: a program on another node exited without reading {count} typed bytes; type them again\n"
+            );
+            let _ = super::write_now(&slave, line.as_bytes());
+        }
+    }
+
     /// Bytes for a program that is not seen to wait.
     fn polled(&self) -> u32 {
         if self.keys_since.is_some_and(|since| since.elapsed() >= POLLS_AFTER) { POLLED } else { 0 }

@@ -116,6 +116,21 @@ impl TerminalHost for Waiting {
 }
 
 #[test]
+fn input_that_a_program_leaves_unread_is_reported() {
+    let pair = Pair::new(Delivery::Threaded);
+    pair.away.watch_terminals(Arc::new(Waiting(AtomicU32::new(4096))));
+    let (master, slave) = terminal();
+    let program = Pair::program();
+    let locals = pair.carry(program, vec![inherited(0, slave.try_clone().unwrap())]).unwrap();
+    let dvs_carry::Local::Fd(stand_in) = &locals[0].what else { unreachable!() };
+    pipe::write(&master, b"one\n").unwrap();
+    until("the input has arrived", || terminal::has_input(stand_in).unwrap());
+    drop(locals);
+    assert_eq!(pair.end(program), DrainOutcome::Drained);
+    assert!(read_until(&master, "again\r\n").contains("without reading 4 typed bytes"));
+}
+
+#[test]
 fn what_is_typed_goes_to_who_waits_for_it_and_no_further() {
     let pair = Pair::new(Delivery::Threaded);
     let waiting = Arc::new(Waiting(AtomicU32::new(0)));
