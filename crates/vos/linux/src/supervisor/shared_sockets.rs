@@ -38,24 +38,24 @@ impl Personality {
 
     /// Shuts a socket down after the output of its holders on other nodes.
     pub(crate) fn shutdown(&self, call: &Notification) {
-        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-        let is_complete = self.shared_socket(call).is_none_or(|socket| {
+        let is_deferred = self.shared_socket(call).is_some_and(|socket| {
+            let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
             let inherited = self.carry.carrier().and_then(|it| it.shut_down_after_output(&socket));
             let passed =
                 self.connections.as_ref().and_then(|it| it.shut_down_after_output(&socket));
-            let is_complete = inherited.iter().chain(&passed).all(|done| {
-                let left = deadline.saturating_duration_since(Instant::now());
-                done.recv_timeout(left) != Err(std::sync::mpsc::RecvTimeoutError::Timeout)
-            });
-            if !is_complete && call.arguments[1] as u32 as i32 == libc::SHUT_RDWR {
+            if call.arguments[1] as u32 as i32 == libc::SHUT_RDWR {
                 dvs_sys::socket::end_reading(&socket);
             }
-            is_complete
+            for done in inherited.iter().chain(&passed) {
+                let _ = done.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+            }
+            inherited.or(passed).is_some()
         });
-        let _ = if is_complete {
-            self.listener.proceed(call.id)
-        } else {
+        // Repeating the call could fail with `ENOTCONN`.
+        let _ = if is_deferred {
             self.listener.answer(call.id, 0)
+        } else {
+            self.listener.proceed(call.id)
         };
     }
 

@@ -464,6 +464,8 @@ impl Streams {
                 state.closing = true;
                 Ok(())
             }
+            // The borrower has closed, and answers a later message. Other holders may still read.
+            Note::Over(true) if state.closing && state.sharing.is_lender() => Ok(()),
             Note::Over(true) if state.flow.has_rest() => {
                 // It had sent everything before, and answers what came later. What waits here is still to be read.
                 state.closing = true;

@@ -123,7 +123,15 @@ impl Streams {
         state: &mut State,
     ) -> Result<bool, i32> {
         let Sharing::Lender(lender) = &mut state.sharing else { return Ok(true) };
-        if lender.is_recalling || !state.flow.has_begun() || !state.passing.may_read() {
+        if state.closing && lender.is_only_holder {
+            (state.sharing, state.readable) = (Sharing::Exclusive, true);
+            return Ok(true);
+        }
+        if state.closing
+            || lender.is_recalling
+            || !state.flow.has_begun()
+            || !state.passing.may_read()
+        {
             return Ok(false);
         }
         if !lender.is_current(end) {

@@ -128,6 +128,19 @@ fn a_double_read_ends_the_connection() {
 }
 
 #[test]
+fn the_sender_keeps_reading_after_a_receiver_with_pending_output_has_closed() {
+    let Passed { nodes, mut client, sender, mut receiver } = pass(unix_pair);
+    receiver.write_all(&vec![7; 600_000]).unwrap();
+    drop(receiver);
+    until("the receiver's node has closed", || nodes.lock().unwrap()[1].count() == 0);
+    client.write_all(b"a").unwrap();
+    read(&client, 600_000);
+    nothing_is_left(&nodes);
+    client.write_all(b"b").unwrap();
+    assert_eq!(read(&sender, 2), b"ab");
+}
+
+#[test]
 fn a_shutdown_follows_the_output_of_the_receiver() {
     let Passed { nodes, mut client, sender, mut receiver } = pass(unix_pair);
     receiver.write_all(&vec![7; 600_000]).unwrap();
