@@ -164,7 +164,7 @@ impl Exporter {
                         let flags = kept_flags | libc::O_WRONLY.cast_unsigned();
                         Prepared::Input { own, pipe, ahead: false, flags, attributes }
                     }
-                    own => Prepared::Output { own, flags: kept_flags, owner },
+                    own => Prepared::Output { own, flags: kept_flags, owner, is_fifo: false },
                 }
             }
             Class::PipeReader => {
@@ -177,7 +177,7 @@ impl Exporter {
             }
             Class::FifoWriter => {
                 let own = self.fifo(number, tree_inode, FifoEnd::Writers, libc::O_WRONLY)?;
-                Prepared::Output { own: Some(own), flags: kept_flags, owner }
+                Prepared::Output { own: Some(own), flags: kept_flags, owner, is_fifo: true }
             }
             Class::FifoReader => {
                 input(self.fifo(number, tree_inode, FifoEnd::Real, libc::O_RDONLY)?)
@@ -331,6 +331,7 @@ enum Prepared {
         own: Option<OwnedFd>,
         flags: u32,
         owner: (u32, u32),
+        is_fifo: bool,
     },
     Input {
         own: OwnedFd,
@@ -387,12 +388,15 @@ fn start(
         let failure = |error| failed(number, error);
         let what = match one {
             Prepared::Stateless(what) => what,
-            Prepared::Output { own, flags, owner } => {
+            Prepared::Output { own, flags, owner, is_fifo } => {
                 let started = own
                     .map(|own| state.home_output(to, program, own, false))
                     .transpose()
                     .map_err(failure)?;
                 let (stream, credit) = started.unzip();
+                if let Some(stream) = stream.filter(|_| is_fifo) {
+                    state.home_outlive_readers(stream);
+                }
                 Carried::Output { stream, flags, credit: credit.unwrap_or(0), owner }
             }
             Prepared::Input { own, pipe, ahead, flags, attributes } => {

@@ -60,6 +60,10 @@ pub(crate) struct Stream {
     unread: Option<Unread>,
     /// That was told; `fd` is not watched.
     paused: bool,
+    /// A placed program's output to a FIFO, which can get another reader.
+    outlives_readers: bool,
+    /// That FIFO has no reader, and `fd` is not watched until the program writes or closes.
+    is_idle: bool,
     /// See [`State::home_rest`].
     rest: Option<(u64, usize)>,
     /// Whether its pipe stands in for one of a further node, once that matters.
@@ -200,6 +204,8 @@ impl State {
             kind,
             unread: None,
             paused: false,
+            outlives_readers: false,
+            is_idle: false,
             rest: None,
             goes_on: None,
         };
@@ -234,6 +240,8 @@ impl State {
             kind,
             unread: None,
             paused: false,
+            outlives_readers: false,
+            is_idle: false,
             rest: None,
             goes_on: None,
         };
@@ -472,6 +480,9 @@ impl State {
         let Some(found) = self.home.streams.get_mut(&stream).filter(|it| !it.paused) else {
             return;
         };
+        if std::mem::take(&mut found.is_idle) {
+            let _ = self.epoll.add(&found.fd, found.events, found.key);
+        }
         if self.home.held.contains_key(&found.program) {
             if found.events != 0 {
                 found.events = 0;
@@ -566,8 +577,25 @@ impl State {
                     unread();
                 }
             }
+            Some(Stream {
+                outlives_readers: true,
+                kind: Kind::Output { core, .. },
+                is_idle,
+                fd,
+                program,
+                ..
+            }) if !core.has_ended() && !core.wants_writable() => {
+                *is_idle = true;
+                let (_, program) = (self.epoll.remove(&*fd), *program);
+                self.home_check_drain(program, effects);
+            }
             _ => self.home_cut(&[stream], Vec::new(), effects),
         }
+    }
+
+    /// Keeps a stream open without a reader until its program writes.
+    pub(crate) fn home_outlive_readers(&mut self, stream: StreamId) {
+        self.home.streams.entry(stream).and_modify(|found| found.outlives_readers = true);
     }
 
     /// An output stream goes into a FIFO: see [`super::unread`].
