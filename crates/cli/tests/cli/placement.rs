@@ -106,7 +106,7 @@ client.recv(1) and ours.send(b'.')
 print(child.wait())";
     let place = ["run", "--nodes", "2", "--place", "spread", "--"];
     let ran = World::new().output(&[&place[..], &["python3", "-c", script, child]].concat());
-    let is_ended = ran.out == "-9\n" && ran.err.contains("same bytes of a passed connection");
+    let is_ended = ran.code == 137 && ran.err.contains("same bytes of a passed connection");
     assert!(is_ended || ran.out == "b'b'\n0\n", "{ran:?}");
 }
 

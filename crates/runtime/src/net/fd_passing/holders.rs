@@ -13,12 +13,13 @@ pub(crate) struct ConnectionHolders {
 impl SharingHost for ConnectionHolders {
     fn processes(&self) -> Vec<u32> {
         let (init, launcher) = self.roots;
-        dvs_container::pids::for_listing(init, launcher).into_iter().map(|it| it.0).collect()
+        let all = dvs_container::pids::for_listing(init, launcher).into_iter().map(|it| it.0);
+        all.filter(|process| *process != init || !dvs_container::pids::is_helper(init)).collect()
     }
 
-    fn report_double_read(&self, process: u32, is_receiver: bool) {
+    fn report_double_read(&self, process: u32, is_holder: bool) {
         if let Some(personality) = self.personality.get().and_then(Weak::upgrade) {
-            personality.report_double_read(process, is_receiver);
+            personality.report_double_read(process, is_holder);
         }
     }
 }

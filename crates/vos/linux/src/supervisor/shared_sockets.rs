@@ -43,13 +43,14 @@ impl Personality {
             let inherited = self.carry.carrier().and_then(|it| it.shut_down_after_output(&socket));
             let passed =
                 self.connections.as_ref().and_then(|it| it.shut_down_after_output(&socket));
-            if call.arguments[1] as u32 as i32 == libc::SHUT_RDWR {
+            let is_deferred = inherited.is_some() || passed.is_some();
+            if is_deferred && call.arguments[1] as u32 as i32 == libc::SHUT_RDWR {
                 dvs_sys::socket::end_reading(&socket);
             }
             for done in inherited.iter().chain(&passed) {
                 let _ = done.recv_timeout(deadline.saturating_duration_since(Instant::now()));
             }
-            inherited.or(passed).is_some()
+            is_deferred
         });
         // Repeating the call could fail with `ENOTCONN`.
         let _ = if is_deferred {
@@ -59,17 +60,14 @@ impl Personality {
         };
     }
 
-    /// Reports to a holder of a passed connection that two nodes have read the same bytes. A receiver is killed.
-    pub fn report_double_read(&self, process: u32, is_receiver: bool) {
+    /// Reports that two nodes have read the same bytes of a passed connection, and kills the process if it is a holder.
+    pub fn report_double_read(&self, process: u32, is_holder: bool) {
         let (Ok(handle), Ok(status)) = (pidfd_open(process), TaskStatus::read(process)) else {
             return;
         };
-        let line = format!(
-            "dvs: process {} and one on another node have read the same bytes of a passed connection; run with --place home\n",
-            status.inner_process()
-        );
-        tell(&status, line);
-        if is_receiver {
+        let line = "dvs: programs on two nodes have read the same bytes of a passed connection; run with --place home\n";
+        tell(&status, line.into());
+        if is_holder {
             let _ = pidfd_send_signal(handle.as_fd(), libc::SIGKILL);
         }
     }

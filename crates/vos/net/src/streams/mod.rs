@@ -27,7 +27,7 @@ use crate::messages::Protocol;
 use dvs_sys::error::SysError;
 use dvs_sys::inet::SocketInfo;
 use dvs_sys::poll::{Epoll, EventFd};
-use dvs_sys::socket::{self, Ahead, LOOK_ROOM};
+use dvs_sys::socket::{self, Ahead, Heard, LOOK_ROOM};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -453,6 +453,9 @@ impl Streams {
             Note::Room(room) => state.flow.granted(room as usize).map_err(|_| libc::EPROTO),
             Note::End => {
                 state.flow.heard_end();
+                if state.sharing.is_lender() {
+                    self.monitor.shut_down(&end.socket);
+                }
                 Ok(())
             }
             Note::Deaf => {
@@ -493,7 +496,7 @@ impl Streams {
     fn hear(&self, end: &End, state: &mut State, data: &[u8]) -> Result<(), i32> {
         let mut taken = 0;
         state.heard += data.len() as u64;
-        if state.flow.next().is_none() && state.sharing.may_write() {
+        if state.flow.next().is_none() && state.sharing.prepare_write(end) {
             let written = socket::send_now(&end.socket, &[IoSlice::new(data)]);
             match self.or_dropped(end, state, written, data.len()) {
                 Ok(bytes) => {
@@ -556,12 +559,12 @@ impl Streams {
     }
 
     /// Moves what can be moved, in both directions.
-    fn pump(self: &Arc<Self>, end: &Arc<End>, mut state: MutexGuard<'_, State>) {
+    fn pump<'a>(self: &Arc<Self>, end: &'a Arc<End>, mut state: MutexGuard<'a, State>) {
         if state.over {
             return;
         }
         self.pump_borrower(end, &mut state);
-        while let Some(piece) = state.flow.next().filter(|_| state.sharing.may_write()) {
+        while let Some(piece) = state.flow.next().filter(|_| state.sharing.prepare_write(end)) {
             let written = if state.flow.next_passes() == 0 {
                 let (written, length) =
                     (socket::send_now(&end.socket, &[IoSlice::new(piece)]), piece.len());
@@ -581,8 +584,8 @@ impl Streams {
         }
         if state.flow.pass_end() {
             socket::finish_at_close(&end.socket);
-            if state.sharing.is_lender() && !state.closing {
-                self.monitor.shut_down(&end.socket);
+            if state.sharing.is_lender() {
+                self.monitor.wake();
             } else if !state.closing {
                 socket::end_writing(&end.socket);
             }
@@ -597,13 +600,22 @@ impl Streams {
             Err(errno) => return self.fail(end, state, errno),
         };
         while may_read && state.readable && state.passing.may_read() && state.flow.room() > 0 {
-            match self.read(end, &mut state) {
+            let received = match self.receive(end, &mut state) {
+                Ok(Some(received)) => received,
+                Ok(None) => break,
+                Err(errno) => return self.fail(end, state, errno),
+            };
+            state = self.synchronize_before_sending(end, state);
+            if state.over {
+                return;
+            }
+            match self.forward(end, &mut state, received) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(errno) => return self.fail(end, state, errno),
             }
         }
-        if state.reset {
+        if state.reset && state.passing.may_read() {
             return self.fail(end, state, libc::ECONNRESET);
         }
         // It had ended its direction, so that reading does not tell of the closing.
@@ -618,8 +630,12 @@ impl Streams {
         }
     }
 
-    /// Reads once and sends it; false: there is nothing more for now.
-    fn read(self: &Arc<Self>, end: &Arc<End>, state: &mut State) -> Result<bool, i32> {
+    /// Reads once, and returns the result with its message. `None`: there is nothing more for now.
+    fn receive(
+        self: &Arc<Self>,
+        end: &Arc<End>,
+        state: &mut State,
+    ) -> Result<Option<(Heard, Vec<u8>)>, i32> {
         let most = if end.records { MAX_RECORD } else { state.flow.room().min(PIECE) };
         let read = BUFFER.with_borrow_mut(|buffer| {
             if buffer.len() < most.max(LOOK_ROOM) {
@@ -637,18 +653,26 @@ impl Streams {
             let data = buffer.get(..read.length).unwrap_or_default();
             Ok(Some((read, encode(end.id, Note::Data(data)))))
         });
-        let (read, message) = match read {
-            Ok(Some(read)) => read,
-            Ok(None) => return self.take_later(end, state).map(|()| false),
+        match read {
+            Ok(Some(read)) => Ok(Some(read)),
+            Ok(None) => self.take_later(end, state).map(|()| None),
             Err(SysError { errno: libc::EAGAIN, .. }) => {
                 state.readable = false;
-                return Ok(false);
+                Ok(None)
             }
             // It has closed without reading everything. That is told once, and before its last records.
-            Err(SysError { errno: libc::ECONNRESET, .. }) if end.passes => return Ok(true),
-            Err(error) => return Err(error.errno),
-        };
-        self.report_reads(end, state);
+            Err(SysError { errno: libc::ECONNRESET, .. }) if end.passes => self.receive(end, state),
+            Err(error) => Err(error.errno),
+        }
+    }
+
+    /// Sends what was received. False: there is nothing more for now.
+    fn forward(
+        self: &Arc<Self>,
+        end: &Arc<End>,
+        state: &mut State,
+        (read, message): (Heard, Vec<u8>),
+    ) -> Result<bool, i32> {
         if read.descriptors {
             self.explain(end, "another process reads from the same socket");
             return Err(libc::EOPNOTSUPP);
@@ -664,9 +688,11 @@ impl Streams {
             // With its end closed the program hears nothing any more either.
             let closed =
                 state.hung || socket::is_hung_up(&end.socket) || state.borrower_has_closed();
-            let note = if closed { Note::Over(false) } else { Note::End };
-            self.post(end.peer, encode(end.id, note));
+            if !closed || state.sharing.was_shut_down() {
+                self.post(end.peer, encode(end.id, Note::End));
+            }
             if closed {
+                self.post(end.peer, encode(end.id, Note::Over(false)));
                 state.flow.heard_end();
                 state.closing = true;
                 state.over = true;
@@ -717,7 +743,6 @@ impl Streams {
             if self.epoll.wait(&mut events, None).is_err() {
                 return;
             }
-            self.synchronize();
             for event in events.iter().filter(|event| event.key != STOP) {
                 let end = {
                     let table = self.table();

@@ -51,8 +51,8 @@ impl Drop for Made {
 /// What one end has to do with descriptors.
 #[derive(Default)]
 pub(super) struct Passing {
-    /// The next message brings some, and is read by the thread; nobody else reads meanwhile.
-    taking: bool,
+    /// A thread handles the next message without the end's lock; nobody else reads meanwhile.
+    pub(super) taking: bool,
     /// Those of the messages that wait here, in order; `None`: they are being made.
     waiting: VecDeque<Option<Made>>,
     /// The notes of the latter, and when they came.
@@ -185,6 +185,7 @@ impl Streams {
                 return self.fail(end, end.state(), libc::EOPNOTSUPP);
             }
         };
+        self.synchronize();
         let mut state = end.state();
         if state.over {
             drop(state);
@@ -192,7 +193,6 @@ impl Streams {
         }
         state.flow.sent(data.len(), count);
         self.note_copied(end, &mut state, data);
-        self.report_reads(end, &mut state);
         let parcel = Parcel { count: u16::try_from(count).unwrap_or(u16::MAX), content: &content };
         self.post(end.peer, encode(end.id, Note::Passing(parcel, data)));
         state.passing.taking = false;

@@ -25,6 +25,7 @@ pub(in crate::streams) struct Borrower {
     unreported: usize,
     pub(super) is_recalled: bool,
     pub(super) must_shut_down: bool,
+    pub(super) was_shut_down: bool,
 }
 
 impl Borrower {
@@ -37,6 +38,7 @@ impl Borrower {
             unreported: 0,
             is_recalled: false,
             must_shut_down: false,
+            was_shut_down: false,
         }
     }
 
@@ -85,7 +87,7 @@ impl Streams {
     }
 
     /// Reports what the program has read. Called before its output is sent, which may be the answer to that input.
-    pub(in crate::streams) fn report_reads(&self, end: &End, state: &mut State) {
+    pub(super) fn report_reads(&self, end: &End, state: &mut State) {
         if let Sharing::Borrower(borrower) = &mut state.sharing
             && borrower.has_copies()
             && let read @ 1.. = borrower.unreported.saturating_sub(borrower.unread(end))
@@ -131,6 +133,7 @@ impl Streams {
         if let Some(duplicate) = &borrower.duplicate
             && std::mem::take(&mut borrower.must_shut_down)
         {
+            borrower.was_shut_down = true;
             self.monitor.shut_down(duplicate);
         }
         if borrower.is_releasing && !borrower.has_copies() {

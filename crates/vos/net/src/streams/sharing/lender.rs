@@ -7,6 +7,7 @@ use crate::streams::{BUFFER, End, State, Streams};
 use dvs_sys::error::SysError;
 use dvs_sys::socket::{self, Ahead};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Most bytes of a stream that are copied and not yet read.
@@ -116,6 +117,15 @@ impl Streams {
         }
     }
 
+    /// Recalls copies that another holder has read. True if it has.
+    pub(super) fn recall_if_stale(&self, end: &End, lender: &mut Lender) -> bool {
+        let is_stale = lender.is_recalling || !lender.is_current(end);
+        if is_stale {
+            self.recall(end, lender);
+        }
+        is_stale
+    }
+
     /// Sends copies of a shared socket's new input. True if the socket may be read as an exclusive one.
     pub(in crate::streams) fn copy_input(
         self: &Arc<Self>,
@@ -134,8 +144,7 @@ impl Streams {
         {
             return Ok(false);
         }
-        if !lender.is_current(end) {
-            self.recall(end, lender);
+        if self.recall_if_stale(end, lender) {
             return Ok(false);
         }
         if lender.is_only_holder {
@@ -157,6 +166,8 @@ impl Streams {
         if !has_more || room == 0 {
             return Ok(false);
         }
+        // Another holder can read the input and tell the receiver before the copy is recorded.
+        end.has_copies.store(true, Ordering::SeqCst);
         match peek(end, skip, room) {
             Ok(Some(bytes)) if end.records || !bytes.is_empty() => {
                 state.flow.sent(bytes.len(), 0);

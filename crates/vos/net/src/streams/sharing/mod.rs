@@ -12,18 +12,19 @@ mod scan;
 pub(super) use self::borrower::Borrower;
 pub(super) use self::lender::{COPY_WINDOW, Lender};
 pub(super) use self::monitor::Monitor;
-use self::monitor::Schedule;
+use self::monitor::{Schedule, Suspect};
 use super::messages::{Note, SharingNote, encode};
 use super::{End, State, Streams};
 use dvs_sys::socket;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
 /// The container's processes on this node.
 pub trait SharingHost: Send + Sync {
-    /// Their pids on the host.
+    /// Their pids on the host, without pid 1 unless it is a program.
     fn processes(&self) -> Vec<u32>;
-    /// Reports on a holder's standard error that two nodes have read the same bytes, and kills it if `is_receiver`.
-    fn report_double_read(&self, process: u32, is_receiver: bool);
+    /// Reports on a process's standard error that two nodes have read the same bytes, and kills it if `is_holder`.
+    fn report_double_read(&self, process: u32, is_holder: bool);
 }
 
 /// The role of one end.
@@ -41,8 +42,16 @@ impl Sharing {
     }
 
     /// Whether input may be written to the end's socket now.
-    pub(super) fn may_write(&self) -> bool {
-        !matches!(self, Sharing::Borrower(borrower) if !borrower.accepts_input())
+    pub(super) fn prepare_write(&self, end: &End) -> bool {
+        let Sharing::Borrower(borrower) = self else { return true };
+        // The program can read the input and tell another holder before the write returns.
+        end.has_copies.store(true, Ordering::SeqCst);
+        borrower.accepts_input()
+    }
+
+    /// Whether a program has called `shutdown` on the stand-in, which a close alone does not imply.
+    pub(super) fn was_shut_down(&self) -> bool {
+        matches!(self, Sharing::Borrower(borrower) if borrower.was_shut_down)
     }
 
     /// Whether input exists on both nodes.
@@ -68,18 +77,47 @@ impl Streams {
         self.post(end.peer, encode(end.id, Note::Sharing(note)));
     }
 
-    pub(super) fn hear_sharing(
+    /// Tells other nodes what was read here from shared connections, so that a message sent next does not overtake it.
+    pub fn synchronize(&self) {
+        for end in self.monitor.ends_with_copies() {
+            let state = &mut *end.state();
+            self.report_reads(&end, state);
+            if let Sharing::Lender(lender) = &mut state.sharing {
+                self.recall_if_stale(&end, lender);
+            }
+        }
+    }
+
+    /// Synchronizes before a message that was received from an end's socket is sent. May release the lock meanwhile.
+    pub(super) fn synchronize_before_sending<'a>(
+        &self,
+        end: &'a Arc<End>,
+        mut state: MutexGuard<'a, State>,
+    ) -> MutexGuard<'a, State> {
+        if self.monitor.ends_with_copies().iter().all(|other| Arc::ptr_eq(other, end)) {
+            self.report_reads(end, &mut state);
+            return state;
+        }
+        state.passing.taking = true;
+        drop(state);
+        self.synchronize();
+        let mut state = end.state();
+        state.passing.taking = false;
+        state
+    }
+
+    pub(super) fn hear_sharing<'a>(
         self: &Arc<Self>,
-        end: &Arc<End>,
-        mut state: MutexGuard<'_, State>,
+        end: &'a Arc<End>,
+        mut state: MutexGuard<'a, State>,
         note: SharingNote,
     ) {
         match (&mut state.sharing, note) {
             (Sharing::Lender(lender), SharingNote::Read(count)) => {
                 if !lender.consume(end, count as usize) {
-                    let inode = lender.schedule.inode;
+                    let suspect = lender.schedule.suspect();
                     drop(state);
-                    return self.end_for_double_read(end, inode);
+                    return self.end_for_double_read(end, suspect);
                 }
                 self.monitor.wake();
             }
@@ -89,9 +127,9 @@ impl Streams {
             (Sharing::Borrower(borrower), SharingNote::Shutdown) => borrower.must_shut_down = true,
             (Sharing::Borrower(_), SharingNote::Exclusive) => state.sharing = Sharing::Exclusive,
             (Sharing::Borrower(borrower), SharingNote::DoubleRead) => {
-                let inode = borrower.schedule.inode;
+                let suspect = borrower.schedule.suspect();
                 drop(state);
-                return self.monitor.report_double_read(inode, true);
+                return self.monitor.report_double_read(suspect, true);
             }
             // The borrower sent it before it learned that the connection is exclusive.
             _ => {}
@@ -100,9 +138,9 @@ impl Streams {
     }
 
     /// Ends the connection for all of its holders.
-    fn end_for_double_read(&self, end: &End, inode: u64) {
+    fn end_for_double_read(&self, end: &End, suspect: Suspect) {
         self.post_sharing(end, SharingNote::DoubleRead);
-        self.monitor.report_double_read(inode, false);
+        self.monitor.report_double_read(suspect, false);
         socket::end_reading(&end.socket);
         socket::end_writing(&end.socket);
         self.fail(end, end.state(), libc::ECONNRESET);

@@ -20,6 +20,9 @@ const SEARCH_INTERVAL: (Duration, Duration) =
 /// Most connections that one call of [`Streams::synchronize`] checks.
 const MAX_SYNCHRONIZED: usize = 64;
 
+/// The inode of a socket that was read twice, and its last known holder.
+pub(super) type Suspect = (u64, Option<Holder>);
+
 /// The polling state of one end.
 pub(super) struct Schedule {
     /// The inode of the socket that this node's programs hold.
@@ -33,6 +36,10 @@ impl Schedule {
     pub(super) fn new(inode: u64, first_search: Duration) -> Schedule {
         let now = Instant::now();
         Schedule { inode, holder: None, active: now, next_search: now + first_search }
+    }
+
+    pub(super) fn suspect(&self) -> Suspect {
+        (self.inode, self.holder)
     }
 
     pub(super) fn search_now(&mut self) {
@@ -92,10 +99,19 @@ impl Monitor {
         self.wake();
     }
 
+    fn ends(&self, is_wanted: impl Fn(&&Entry) -> bool) -> Vec<Arc<End>> {
+        self.lists().entries.iter().filter(is_wanted).filter_map(|it| it.end.upgrade()).collect()
+    }
+
     fn lenders(&self, inode: u64) -> Vec<Arc<End>> {
-        let lists = self.lists();
-        let entries = lists.entries.iter().filter(|it| it.is_lender && it.inode == inode);
-        entries.filter_map(|it| it.end.upgrade()).collect()
+        self.ends(|it| it.is_lender && it.inode == inode)
+    }
+
+    pub(super) fn ends_with_copies(&self) -> Vec<Arc<End>> {
+        let mut ends = self.ends(|_| true);
+        ends.retain(|end| end.has_copies.load(Ordering::SeqCst));
+        ends.truncate(MAX_SYNCHRONIZED);
+        ends
     }
 
     /// See [`Streams::shut_down_after_output`].
@@ -118,11 +134,15 @@ impl Monitor {
         Scan::new(self.host.get().map(|host| host.processes()).unwrap_or_default())
     }
 
-    pub(super) fn report_double_read(&self, inode: u64, is_receiver: bool) {
+    pub(super) fn report_double_read(&self, (inode, last): Suspect, is_receiver: bool) {
         log::warn!("two nodes have read the same bytes of a passed connection");
-        let holder = self.scan().holder(inode, None).filter(|it| it.process != std::process::id());
-        if let Some((host, holder)) = self.host.get().zip(holder) {
-            host.report_double_read(holder.process, is_receiver);
+        let Some(host) = self.host.get() else { return };
+        let (holder, processes) = (self.scan().holder(inode, None), host.processes());
+        let known =
+            holder.into_iter().chain(last).map(|it| it.process).find(|it| processes.contains(it));
+        // All holders may have closed the socket or exited, and the message must still appear.
+        if let Some(process) = known.or(processes.first().copied().filter(|_| !is_receiver)) {
+            host.report_double_read(process, known.is_some());
         }
     }
 }
@@ -141,27 +161,23 @@ impl Streams {
         let _ = self.monitor.host.set(host);
     }
 
-    /// Whether programs of other nodes share this socket.
+    /// Whether this socket may have holders on other nodes.
     #[must_use]
     pub fn is_shared(&self, inode: u64) -> bool {
-        !self.monitor.lenders(inode).is_empty()
+        self.monitor.lists().entries.iter().any(|it| it.inode == inode)
     }
 
     /// Shuts a shared socket down for writing once it has all that programs of other nodes have written. The channel
-    /// closes then. `None` if the socket is not shared.
+    /// closes then. `None` if it is not lent, and the caller has to shut it down.
     #[must_use]
     pub fn shut_down_after_output(&self, socket: &OwnedFd) -> Option<Receiver<()>> {
+        let inode = scan::inode(socket)?;
+        for end in self.monitor.ends(|it| it.inode == inode) {
+            if let Sharing::Borrower(borrower) = &mut end.state().sharing {
+                borrower.was_shut_down = true;
+            }
+        }
         self.monitor.defer_shutdown(socket)
-    }
-
-    /// Tells other nodes what was read here from shared connections, so that a message sent next does not overtake it.
-    pub fn synchronize(self: &Arc<Self>) {
-        let lists = self.monitor.lists();
-        let ends = lists.entries.iter().filter_map(|it| it.end.upgrade());
-        let ends = ends.filter(|end| end.has_copies.load(Ordering::SeqCst));
-        let ends = Vec::from_iter(ends.take(MAX_SYNCHRONIZED));
-        drop(lists);
-        ends.iter().for_each(|end| self.pump(end, end.state()));
     }
 
     /// Starts polling an end if it is shared.
@@ -244,7 +260,7 @@ impl Streams {
             let Some(end) = end.upgrade() else { continue };
             let holder = [&first].into_iter().chain(&second).find_map(|it| it.holder(*inode, *own));
             let is_stand_in =
-                self.monitor.lists().entries.iter().any(|it| !it.is_lender && it.inode == *inode);
+                !self.monitor.ends(|it| !it.is_lender && it.inode == *inode).is_empty();
             let mut state = end.state();
             let Some(schedule) = state.sharing.schedule() else { continue };
             schedule.holder = holder;
