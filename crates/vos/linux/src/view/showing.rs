@@ -4,6 +4,7 @@ use super::wanted::{Wanted, path_argument, wanted};
 use super::{Shown, mount};
 use crate::messages::{Answer, Request};
 use crate::supervisor::Personality;
+use crate::supervisor::ghosts::Ghost;
 use crate::supervisor::openings::call_of_waiting;
 use dvs_container::pids::is_helper;
 use dvs_container::view::{Asker, Cover, Look, Object, Question, Seen, ViewRequest, number};
@@ -11,13 +12,15 @@ use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{self, TaskMemory, TaskStatus};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Milliseconds for which everything stays after the last look: longer than `top` pauses.
 const LINGER: u64 = 4000;
 /// How often placeholders are compared with their processes while somebody may wait for one's end by a pidfd. Those of
 /// a lost node go as soon.
 const SWEEP: Duration = Duration::from_millis(250);
+/// How long a lookup in `/proc` waits for the placement of its process.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most changes in one request to the launcher, which starts no program meanwhile.
 const BATCH: usize = 32;
 
@@ -52,8 +55,11 @@ impl Personality {
         if pid == 1 {
             return None;
         }
-        let is_ghost = self.ghosts.lock().unwrap().get(pid).is_some_and(|it| it.is_committed());
-        let cover = if is_ghost {
+        let is_committed = self.ghosts.lock().unwrap().get(pid).map(Ghost::is_committed);
+        if is_committed == Some(false) && own() != Some(pid) {
+            return later(Box::new(move || personality.show_after_commit(pid)));
+        }
+        let cover = if is_committed == Some(true) {
             Cover::Ghost
         } else if self.is_foreign(pid) {
             Cover::Absent
@@ -102,6 +108,21 @@ impl Personality {
     /// Each node's own pid 1 stands for the container's.
     fn needs_placeholder(&self, pid: u32) -> bool {
         pid != 1 && self.is_foreign(pid)
+    }
+
+    /// Covers a process whose placement may be committing. Its parent can already have seen the `exec` complete, and
+    /// would otherwise read the ghost's start time first and the program's later, as if the pid had been reused.
+    fn show_after_commit(self: &Arc<Self>, pid: u32) {
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
+        let is_committed = || self.ghosts.lock().unwrap().get(pid).map(Ghost::is_committed);
+        while is_committed() == Some(false) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_micros(200));
+        }
+        if is_committed() == Some(true) {
+            self.show_one(pid, Cover::Ghost);
+        } else if self.is_mended(pid) {
+            self.show_one(pid, Cover::Standing);
+        }
     }
 
     fn show_one(self: &Arc<Self>, pid: u32, cover: Cover) {
