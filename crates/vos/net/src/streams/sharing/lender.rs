@@ -90,8 +90,8 @@ fn is_exhausted(end: &End) -> bool {
     events.is_ok_and(|events| events & libc::POLLRDHUP != 0) && waiting(end) == 0
 }
 
-/// Peeks at the input after the first `skip` bytes. `None` if it is a message with descriptors.
-fn peek(end: &End, skip: usize, room: usize) -> Result<Option<Vec<u8>>, SysError> {
+/// Peeks at the input after the `copied` bytes. `None` if it is a message with descriptors.
+fn peek(end: &End, copied: &[u8], room: usize) -> Result<Option<Vec<u8>>, SysError> {
     BUFFER.with_borrow_mut(|buffer| {
         buffer.resize(buffer.len().max(MAX_RECORD), 0);
         let ahead = skip_reset(end, || socket::look_ahead(&end.socket, buffer, end.records))?;
@@ -103,9 +103,11 @@ fn peek(end: &End, skip: usize, room: usize) -> Result<Option<Vec<u8>>, SysError
             }
             heard.length
         } else {
-            length.min(COPY_WINDOW).min(skip + room)
+            length.min(COPY_WINDOW).min(copied.len() + room)
         };
-        Ok(Some(buffer.get(skip..length).unwrap_or_default().to_vec()))
+        // If another holder has just read, the copies are stale and nothing may be appended.
+        let fresh = buffer.get(..length).and_then(|bytes| bytes.strip_prefix(copied));
+        Ok(Some(fresh.unwrap_or_default().to_vec()))
     })
 }
 
@@ -168,7 +170,7 @@ impl Streams {
         }
         // Another holder can read the input and tell the receiver before the copy is recorded.
         end.has_copies.store(true, Ordering::SeqCst);
-        match peek(end, skip, room) {
+        match peek(end, lender.copied.as_deref().unwrap_or_default(), room) {
             Ok(Some(bytes)) if end.records || !bytes.is_empty() => {
                 state.flow.sent(bytes.len(), 0);
                 self.note_copied(end, state, &bytes);

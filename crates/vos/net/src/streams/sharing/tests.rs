@@ -60,6 +60,13 @@ fn waiting(socket: &File) -> usize {
     dvs_sys::pipe::available(socket).unwrap()
 }
 
+fn peek(socket: &File) -> Vec<u8> {
+    let mut bytes = vec![0; waiting(socket)];
+    let length = socket::peek_now(socket, &mut bytes).map_or(0, |heard| heard.length);
+    bytes.truncate(length);
+    bytes
+}
+
 fn read(mut socket: &File, count: usize) -> Vec<u8> {
     let mut bytes = vec![0; count];
     socket.read_exact(&mut bytes).unwrap();
@@ -86,7 +93,9 @@ fn holders_that_take_turns_read_each_byte_once() {
             let reader = if random.random() { &sender } else { &receiver };
             let count = random.random_range(1..=unread.len());
             assert_eq!(read(reader, count), Vec::from_iter(unread.drain(..count)), "seed {seed}");
-            until("both nodes agree", || [&sender, &receiver].map(waiting) == [unread.len(); 2]);
+            until("both nodes agree", || {
+                [&sender, &receiver].into_iter().all(|it| peek(it) == unread)
+            });
         }
         let (closed, mut last) =
             if random.random() { (sender, receiver) } else { (receiver, sender) };
