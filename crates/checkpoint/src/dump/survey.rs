@@ -380,7 +380,12 @@ fn classify_socket(sandbox: &dyn Sandbox, open: &mut Open, outsiders: &Outsiders
             Ok(Class::External)
         }
         (family, _) => {
-            open.refuse(&format!("a socket of family {family} that is not Unix, TCP or UDP"))
+            let what = format!("a socket of family {family} that is not Unix, TCP or UDP");
+            if family == libc::AF_NETLINK {
+                // `getaddrinfo` opens one for a moment.
+                return busy(format!("descriptor {} is {what}", open.number()));
+            }
+            open.refuse(&what)
         }
     }
 }
