@@ -327,7 +327,11 @@ impl Part {
             let roots = (container.init, container.launcher_pid);
             let shares_sockets = description.extensions.level >= Level::SHARED_INIT;
             if shares_sockets {
-                let holders = ConnectionHolders { roots, personality: Arc::clone(&later) };
+                let holders = ConnectionHolders {
+                    roots,
+                    personality: Arc::clone(&later),
+                    carrier: Arc::downgrade(&carrier),
+                };
                 part.streams.share_connections(Arc::new(holders));
             }
             passing.begin((&carrier, client), &part.streams, roots);
@@ -335,6 +339,7 @@ impl Part {
                 doors,
                 init: container.init,
                 shares_sockets,
+                streams: Arc::downgrade(&part.streams),
             }));
         }
         let personality = supervisor::start(Services {

@@ -4,9 +4,9 @@
 use super::socket_proxy::PartDoors;
 use dvs_carry::{Maker, SocketHost};
 use dvs_container::launch::SocketOwner;
-use dvs_net::streams::Doors;
+use dvs_net::streams::{Doors, Streams};
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// See the module.
 pub(crate) struct Inherited {
@@ -15,6 +15,7 @@ pub(crate) struct Inherited {
     pub(crate) init: u32,
     /// Whether the container has the level for `SocketNote::Shutdown`.
     pub(crate) shares_sockets: bool,
+    pub(crate) streams: Weak<Streams>,
 }
 
 impl SocketHost for Inherited {
@@ -38,6 +39,12 @@ impl SocketHost for Inherited {
 
     fn can_request_shutdown(&self) -> bool {
         self.shares_sockets
+    }
+
+    fn shut_down(&self, socket: &OwnedFd) {
+        if self.streams.upgrade().and_then(|it| it.shut_down_after_output(socket)).is_none() {
+            dvs_sys::socket::end_writing(socket);
+        }
     }
 
     fn unpack(&self, from: u16, content: &[u8]) -> Result<Vec<OwnedFd>, i32> {

@@ -56,6 +56,10 @@ pub trait SocketHost: Send + Sync {
     fn can_request_shutdown(&self) -> bool {
         false
     }
+    /// Shuts a real socket down for writing, after any output that other relays have for it.
+    fn shut_down(&self, socket: &OwnedFd) {
+        socket::end_writing(socket);
+    }
     /// Makes what the node `from` has packed; errno.
     fn unpack(&self, from: u16, content: &[u8]) -> Result<Vec<OwnedFd>, i32>;
     /// What was packed is not unpacked by the node `by`.

@@ -4,8 +4,6 @@ use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, Weak};
 
-use dvs_sys::socket;
-
 use super::{Relay, SocketNote, Then};
 
 /// The inodes of the real sockets, for other threads than the relay's.
@@ -42,7 +40,7 @@ impl Relay {
         if self.begin_shutdown(inode) {
             self.shared.entry(inode).or_default().shutdown.get_or_insert_default().push(then);
         } else {
-            socket::end_writing(socket);
+            self.way.host.shut_down(socket);
         }
     }
 
@@ -60,7 +58,7 @@ impl Relay {
         }
         let held = shared.reals.front().and_then(|it| self.reals.get(it)).map(|it| &it.end.fd);
         if is_complete && let Some(socket) = socket.or(held) {
-            socket::end_writing(socket);
+            self.way.host.shut_down(socket);
             shared.shutdown = None;
         }
     }

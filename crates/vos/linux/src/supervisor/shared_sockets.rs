@@ -6,7 +6,7 @@ use dvs_sys::process::{pidfd_open, pidfd_send_signal};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::TaskStatus;
 use std::os::fd::{AsFd, OwnedFd};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long `shutdown` waits for output that the socket's peer is not reading. It then completes in the background.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(250);
@@ -39,16 +39,16 @@ impl Personality {
     /// Shuts a socket down after the output of its holders on other nodes.
     pub(crate) fn shutdown(&self, call: &Notification) {
         let is_deferred = self.shared_socket(call).is_some_and(|socket| {
-            let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
             let inherited = self.carry.carrier().and_then(|it| it.shut_down_after_output(&socket));
-            let passed =
-                self.connections.as_ref().and_then(|it| it.shut_down_after_output(&socket));
-            let is_deferred = inherited.is_some() || passed.is_some();
+            // The carrier itself continues with the nodes to which the socket was passed.
+            let done =
+                inherited.or_else(|| self.connections.as_ref()?.shut_down_after_output(&socket));
+            let is_deferred = done.is_some();
             if is_deferred && call.arguments[1] as u32 as i32 == libc::SHUT_RDWR {
                 dvs_sys::socket::end_reading(&socket);
             }
-            for done in inherited.iter().chain(&passed) {
-                let _ = done.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+            if let Some(done) = done {
+                let _ = done.recv_timeout(SHUTDOWN_TIMEOUT);
             }
             is_deferred
         });

@@ -16,6 +16,7 @@ use self::monitor::{Schedule, Suspect};
 use super::messages::{Note, SharingNote, encode};
 use super::{End, State, Streams};
 use dvs_sys::socket;
+use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
@@ -25,6 +26,11 @@ pub trait SharingHost: Send + Sync {
     fn processes(&self) -> Vec<u32>;
     /// Reports on a process's standard error that two nodes have read the same bytes, and kills it if `is_holder`.
     fn report_double_read(&self, process: u32, is_holder: bool);
+    /// Starts the shutdown of a socket that placed programs have inherited, which continues with
+    /// [`Streams::shut_down_after_output`]. False for any other socket.
+    fn shut_down_inherited(&self, _socket: &OwnedFd) -> bool {
+        false
+    }
 }
 
 /// The role of one end.

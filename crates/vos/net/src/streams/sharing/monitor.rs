@@ -125,7 +125,8 @@ impl Monitor {
 
     /// Shuts a socket down for writing, after the output of its borrowers if it has any.
     pub(in crate::streams) fn shut_down(&self, socket: &OwnedFd) {
-        if self.defer_shutdown(socket).is_none() {
+        let is_inherited = self.host.get().is_some_and(|host| host.shut_down_inherited(socket));
+        if !is_inherited && self.defer_shutdown(socket).is_none() {
             socket::end_writing(socket);
         }
     }
