@@ -48,8 +48,8 @@ on 3 run -d --name lost --copies 2 --on n2,n3 -v orphaned:/data --pull never --i
 on 3 wait idle lost
 says 125 'shared with n3/idle' on 1 volume rm stopped
 await_healthy 1 lost
-# The running daemon may still be writing there.
-eventually wipe 2
+# The daemon must not write there meanwhile.
+signal 2 STOP; wipe 2; signal 2 CONT
 on 3 node stop --all --force
 says 125 'dvs volume rm --ignore-unreachable stopped' on 1 volume rm stopped
 says 125 'dvs rm -f' on 1 volume rm --ignore-unreachable orphaned
