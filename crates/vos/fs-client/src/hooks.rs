@@ -158,6 +158,21 @@ pub trait Hooks: Send + Sync {
         0
     }
 
+    /// A thread asks for a lock through the open file `handle`.
+    fn locking(&self, thread: u32, handle: u64) {
+        let _ = (thread, handle);
+    }
+
+    /// A thread, or the kernel if it is 0, is about to release a lock through `handle`. May wait for a bounded time.
+    fn unlocking(&self, thread: u32, handle: u64) {
+        let _ = (thread, handle);
+    }
+
+    /// The last descriptor of an open file that may have had locks is closed. May wait for a bounded time.
+    fn releasing(&self, handle: u64) {
+        let _ = handle;
+    }
+
     /// Whether a thread's lock requests list or restore the locks of a migrating process.
     fn transfers_locks(&self, thread: u32) -> bool {
         let _ = thread;

@@ -525,7 +525,11 @@ impl Session {
         attached.inspect(|file| file.end_borrowing());
         // Record locks end also with a closing that fails.
         if locked {
+            if self.owners.any_of(inode.number) {
+                self.hooks.unlocking(h.pid, handle);
+            }
             self.owners.flushed(handle, LockOwner(owner));
+            self.reused_owners.flushed(inode.number, handle, LockOwner(owner));
             let at_server = self.tree_handle(h, inode, handle)?;
             self.done(h, Ask::Flush { inode, handle: at_server, owner: LockOwner(owner) })?;
             self.note_lock_owners(handle, Some(h.node));
@@ -540,6 +544,7 @@ impl Session {
         release_flags: u32,
         owner: u64,
     ) -> Served {
+        self.hooks.releasing(handle);
         for owner in self.owners.take(handle) {
             // The file is released whatever becomes of this.
             let _ = self.flush(h, handle, owner.0);

@@ -52,11 +52,18 @@ impl Session {
     ) -> Served {
         let lock = convert::lock_range(&given.lock).ok_or(libc::EINVAL)?;
         let flock = given.flags & flag::LK_FLOCK != 0;
+        if lock.kind == LockKind::Unlock {
+            self.hooks.unlocking(h.pid, given.handle);
+        } else {
+            self.hooks.locking(h.pid, given.handle);
+        }
         if flock && let Some(file) = self.attached.get(given.handle) {
             return self.flock_attached(device, h, file, lock.kind, wait);
         }
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, given.handle)?;
+        let settle = || self.releases.settle(device);
+        self.reused_owners.register(inode.number, given.handle, LockOwner(given.owner), settle);
         if flock {
             self.node(h.node, |node| node.was_ever_flocked = true)?;
         } else {

@@ -34,6 +34,7 @@ mod quota;
 mod readers;
 mod releases;
 mod repeating;
+mod reused_owners;
 mod second_root;
 mod serve;
 mod shown;

@@ -12,6 +12,7 @@ use super::passthrough::Passthrough;
 use super::priming::Priming;
 use super::quota::Quota;
 use super::releases::Releases;
+use super::reused_owners::ReusedOwners;
 use super::second_root;
 use super::synchronous::Synchronous;
 use super::timestamps::Scans;
@@ -84,6 +85,7 @@ pub(super) struct Session {
     pub(super) priming: Priming,
     pub(super) passthrough: Passthrough,
     pub(super) owners: Owners,
+    pub(super) reused_owners: ReusedOwners,
     pub(super) synchronous: Synchronous,
     pub(super) writes: Arc<Writes>,
     /// The open directories whose whole listing is here.
@@ -129,6 +131,7 @@ impl Session {
             priming: Priming::default(),
             passthrough: Passthrough::default(),
             owners: Owners::default(),
+            reused_owners: ReusedOwners::default(),
             synchronous: Synchronous::default(),
             writes: Arc::default(),
             listed: Mutex::default(),
@@ -443,7 +446,9 @@ impl Session {
                 self.flush(h, handle, owner)
             }
             Operation::Release { handle, release_flags, owner } => {
-                let done = self.release(h, handle, release_flags, owner);
+                let object = self.inode(h.node).map_or(0, |inode| inode.number);
+                let release = || self.release(h, handle, release_flags, owner);
+                let done = self.reused_owners.release(object, handle, release);
                 self.client.watching.closings.closed(handle);
                 done
             }
@@ -454,10 +459,13 @@ impl Session {
             Operation::ReleaseDir { handle } => {
                 let inode = self.inode(h.node)?;
                 let owner = self.client.folder_locks.released(Handle(handle));
+                owner.inspect(|_| self.hooks.unlocking(0, handle));
                 self.close_at_server(h, (inode, Handle(handle)), owner, owner.is_some())
             }
             Operation::FsyncDir { handle, flags } => {
                 if self.client.folder_locks.is_asked(h.pid, self.inode(h.node)?, Handle(handle)) {
+                    // A `flock` call follows, which may be an unlock.
+                    self.hooks.unlocking(0, handle);
                     return Ok(Answer::Body);
                 }
                 self.fsync(h, handle, flags)
