@@ -9,11 +9,13 @@
 mod away;
 mod fifos;
 mod files;
+mod flush;
 mod foreign;
 mod home;
 mod loans;
 mod locks;
 mod offsets;
+mod paused;
 mod readers;
 mod terminals;
 mod unread;
@@ -140,6 +142,8 @@ pub(crate) struct State {
     single: (OwnedFd, OwnedFd),
     home: home::Home,
     away: away::Away,
+    flushes: flush::Flushes,
+    engine: Weak<Engine>,
     requests: HashMap<u64, Request>,
     stopped: bool,
 }
@@ -228,6 +232,8 @@ impl Engine {
                 single,
                 home: home::Home::new(config.node),
                 away: away::Away::default(),
+                flushes: flush::Flushes::default(),
+                engine: this.clone(),
                 requests: HashMap::new(),
                 stopped: false,
             }),
@@ -262,12 +268,16 @@ impl Engine {
         let mut waits = false;
         loop {
             events.clear();
-            let (next, halves) = {
+            let (next, halves, poll) = {
                 let state = self.lock();
-                (state.home_next_look(), state.away_has_halves())
+                (state.home_next_look(), state.away_has_halves(), state.away_next_poll())
             };
             let company = (waits || halves).then_some(COMPANY);
-            if self.epoll.wait(&mut events, next.into_iter().chain(company).min()).is_err() {
+            if self
+                .epoll
+                .wait(&mut events, next.into_iter().chain(company).chain(poll).min())
+                .is_err()
+            {
                 // Only a broken epoll descriptor does this; without it nothing can move any more.
                 self.stop();
                 return;
@@ -294,6 +304,9 @@ impl Engine {
             }
             if halves {
                 self.locked(State::away_give_up_halves);
+            }
+            if poll.is_some() {
+                self.locked(State::away_poll_paused);
             }
             if next.is_some() {
                 self.locked(State::home_look_again);
@@ -462,6 +475,13 @@ impl Engine {
             CarryMessage::TerminalOrder { stream, order } => {
                 state.home_terminal_order(from, stream, order, effects);
             }
+            CarryMessage::StreamFlush { stream, request } => {
+                state.flush_requested((from, stream), request, effects);
+            }
+            CarryMessage::StreamFlushed { request } => state.flushed(from, request, effects),
+            CarryMessage::StreamPaused { stream, is_paused } => {
+                state.away_pause((from, stream), is_paused, effects);
+            }
             CarryMessage::StreamRecall { stream } => state.away_recall(from, stream, effects),
             CarryMessage::StreamRecalled { stream, total } => {
                 state.home_recalled(from, stream, total, effects);
@@ -481,6 +501,7 @@ impl Engine {
         self.locked(|state, effects| {
             state.home_node_gone(node, effects);
             state.away_node_gone(node, effects);
+            state.flushes_lose_node(node, effects);
             let gone = |waiting: &Request| waiting.home == node;
             let over = state.requests.extract_if(|_, waiting| gone(waiting));
             for reply in over.map(|(_, waiting)| waiting.reply).collect::<Vec<_>>() {
@@ -558,6 +579,7 @@ impl Engine {
             state.stopped = true;
             state.home_stop(effects);
             state.away_stop(effects);
+            state.stop_flushes(effects);
             state.watched.clear();
             state.requests.clear();
         });

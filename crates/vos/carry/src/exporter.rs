@@ -152,6 +152,11 @@ impl Exporter {
             Prepared::Stateless(Carried::Path { path, flags: flags.cast_unsigned(), offset: None })
         };
         Ok(match class {
+            Class::PipeWriter
+                if no_reader(&fd) && self.engine.locked(|state, _| state.away_is_paused(&fd)) =>
+            {
+                return Err(Refusal::Unsupported { number, kind: Kind::TreeFifo });
+            }
             Class::PipeWriter => {
                 let own = match own_pipe(fd, libc::O_WRONLY) {
                     Ok(own) => (!no_reader(&own)).then_some(own),

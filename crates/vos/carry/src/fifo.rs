@@ -97,7 +97,12 @@ pub trait FifoHost: Send + Sync {
     /// Whether the thread is still in that call.
     fn is_opening(&self, opener: &Opener) -> bool;
 
-    /// Whether all nodes understand [`FifoMessage::Peers`].
+    /// Ends this node's programs, because FIFOs without a reader hold more than `limit` bytes and data was dropped.
+    fn overflowed(&self, limit: usize) {
+        log::error!("FIFOs without a reader hold over {limit} bytes; further data is dropped");
+    }
+
+    /// Whether all nodes understand [`FifoMessage::Peers`] and [`crate::CarryMessage::StreamPaused`].
     fn tracks_peers(&self) -> bool {
         false
     }

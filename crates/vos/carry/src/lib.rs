@@ -48,7 +48,7 @@ mod transport;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 pub use classify::{FOREIGN_INODE, has_offset, inode_number, is_kernel_file, needs_no_path};
 pub use description::{MAX_LOCK_WAITERS, MAX_WORKERS, SharedDescription};
@@ -201,6 +201,25 @@ impl Carrier {
         let then = sockets::Then::new(move || drop(waiter));
         self.engine.sockets.tell(move |relay| relay.shut_down(&socket, inode, then));
         Some(done)
+    }
+
+    /// The inodes of the stand-ins whose output may not have reached the real pipe, socket or terminal.
+    #[must_use]
+    pub fn unflushed_outputs(&self) -> Vec<u64> {
+        let streams = self.engine.locked(|state, _| state.unflushed());
+        streams
+            .into_iter()
+            .map(|(_, inode)| inode)
+            .chain(self.engine.sockets.stand_in_inodes())
+            .collect()
+    }
+
+    /// Drops `waiter` once all that was written to the stand-in with this inode has reached the real object. All nodes
+    /// must understand [`CarryMessage::StreamFlush`].
+    pub fn flush_output(&self, inode: u64, waiter: Sender<()>) {
+        let waiter = Arc::new(sockets::Then::new(move || drop(waiter)));
+        self.engine.locked(|state, effects| state.flush(inode, &waiter, effects));
+        self.engine.sockets.tell(move |relay| relay.flush(inode, waiter));
     }
 
     /// Whether the terminal with this device number stands in for one of another node.

@@ -408,6 +408,25 @@ pub enum CarryMessage {
         /// What.
         order: TerminalOrder,
     },
+    /// Target to origin: asks for [`CarryMessage::StreamFlushed`] once the output sent so far is written.
+    StreamFlush {
+        /// The output stream.
+        stream: StreamId,
+        /// The sender's number for the request.
+        request: u64,
+    },
+    /// Origin to target: that output is written, or has no reader.
+    StreamFlushed {
+        /// The request's number.
+        request: u64,
+    },
+    /// Origin to target: the FIFO behind an output stream has lost its last reader, or has one again.
+    StreamPaused {
+        /// The output stream.
+        stream: StreamId,
+        /// Whether writes must fail.
+        is_paused: bool,
+    },
 }
 
 /// What a program does to a terminal beside setting its attributes.

@@ -70,9 +70,12 @@ fn used_by(message: &CarryMessage) -> Option<u64> {
         | Message::Drained { .. }
         | Message::DescriptionCancel { .. }
         | Message::Fifo { .. }
+        | Message::StreamFlush { .. }
         // An origin sends these.
         | Message::StreamCredit { .. }
         | Message::StreamRecall { .. }
+        | Message::StreamFlushed { .. }
+        | Message::StreamPaused { .. }
         | Message::TerminalChanged { .. }
         | Message::TerminalTyped { .. }
         | Message::DescriptionReply { .. }

@@ -32,6 +32,8 @@ enum Kind {
         slots: usize,
         /// How far the stream must be sent before its program counts as drained.
         mark: Option<u64>,
+        /// Bytes that the origin has reported as written.
+        flushed: u64,
     },
     Input {
         core: InputFeeder,
@@ -53,8 +55,8 @@ enum Source {
 
 pub(super) struct Stream {
     program: ProgramKey,
-    fd: OwnedFd,
-    key: u64,
+    pub(super) fd: OwnedFd,
+    pub(super) key: u64,
     kind: Kind,
     fifo: Option<Fifo>,
 }
@@ -68,7 +70,7 @@ struct Fifo {
 }
 
 /// The number of a stream among all homes.
-type Name = (u16, StreamId);
+pub(super) type Name = (u16, StreamId);
 
 /// Called when all that a body wrote is on its way.
 pub(crate) type Sent = Box<dyn FnOnce() + Send>;
@@ -89,6 +91,7 @@ pub(super) struct Body {
 pub(super) struct Away {
     pub(super) streams: HashMap<Name, Stream>,
     pub(super) bodies: HashMap<ProgramKey, Body>,
+    pub(super) paused: super::paused::Paused,
     /// What readers have left of what was written here into FIFOs.
     pub(super) rests: Rests,
     /// Stand-ins of terminals.
@@ -134,7 +137,7 @@ impl State {
         }
         let key = self.watch(&fd, IN | ONCE, Watched::Away(home, stream))?;
         let source = if terminal.is_some() { Source::Terminal } else { Source::Pipe };
-        let kind = Kind::Output { core, source, slots, mark: None };
+        let kind = Kind::Output { core, source, slots, mark: None, flushed: 0 };
         self.away_insert((home, stream), Stream { program, fd, key, kind, fifo: None });
         self.away.terminals.extend(terminal.map(|stand_in| ((home, stream), stand_in)));
         Ok(())
@@ -165,7 +168,7 @@ impl State {
     ) -> Result<(), SysError> {
         let key = self.watch(&fd, IN | ONCE, Watched::Away(home, stream))?;
         let (core, source) = (OutputSender::new(credit), Source::FixedPipe);
-        let kind = Kind::Output { core, source, slots: MAX_SLOTS, mark: None };
+        let kind = Kind::Output { core, source, slots: MAX_SLOTS, mark: None, flushed: 0 };
         let fifo = Some(Fifo { id, over, rest: self.away.rests.take(id) });
         self.away_remove((home, stream));
         self.away.streams.insert((home, stream), Stream { program, fd, key, kind, fifo });
@@ -234,6 +237,7 @@ impl State {
     fn away_remove(&mut self, name: Name) {
         if let Some(removed) = self.away.streams.remove(&name) {
             self.away.terminals.remove(&name);
+            self.away.paused.remove(name);
             self.watched.remove(&removed.key);
             let _ = self.epoll.remove(&removed.fd);
             // Closed before anybody hears of it.
@@ -254,7 +258,13 @@ impl State {
         let name = (from, stream);
         let Some(Stream { kind: Kind::Input { core, .. }, .. }) = self.away.streams.get_mut(&name)
         else {
-            return self.away.rests.add(name, bytes);
+            if !self.away.rests.add(name, bytes) {
+                let engine = self.engine.clone();
+                let report =
+                    move || engine.upgrade().iter().for_each(|it| it.report_fifo_overflow());
+                effects.callbacks.push(Box::new(report));
+            }
+            return;
         };
         if core.data(bytes).is_ok() {
             self.away_pump(from, stream, effects);
@@ -304,7 +314,58 @@ impl State {
                 effects.post(from, CarryMessage::StreamBroken { stream, consumed: 0 });
                 effects.post(from, CarryMessage::StreamEnd { stream });
             }
+            self.request_flushes((from, stream), true, effects);
             self.away_check_drain(program, effects);
+        }
+    }
+
+    /// The inode that programs see for an output stream's stand-in.
+    fn away_inode(&self, name: Name) -> Option<u64> {
+        let found = self.away.streams.get(&name)?;
+        match (&found.fifo, self.away.terminals.get(&name)) {
+            (Some(fifo), _) => Some(fifo.id.number),
+            (None, Some(terminal)) => Some(terminal.inode),
+            (None, None) => dvs_sys::stat::fstat(&found.fd).ok().map(|it| it.inode),
+        }
+    }
+
+    /// The output streams with bytes that the origin has not reported as written, and their inodes.
+    pub(super) fn away_unflushed(&self) -> impl Iterator<Item = (Name, u64)> {
+        self.away.streams.iter().filter_map(|(name, found)| {
+            let Kind::Output { core, flushed, .. } = &found.kind else { return None };
+            let events = || dvs_sys::poll::one(&found.fd, libc::POLLIN, Some(Duration::ZERO));
+            let is_unflushed =
+                core.mark(0) > *flushed || events().is_ok_and(|it| it & libc::POLLIN != 0);
+            Some((*name, is_unflushed.then(|| self.away_inode(*name))??))
+        })
+    }
+
+    /// Bytes that an output stream has sent. `None` after its end.
+    pub(super) fn away_sent(&self, name: Name) -> Option<u64> {
+        match &self.away.streams.get(&name)?.kind {
+            Kind::Output { core, .. } => Some(core.mark(0)),
+            Kind::Input { .. } => None,
+        }
+    }
+
+    /// Bytes that were written to an output stream's stand-in. For a terminal this is an upper bound.
+    pub(super) fn away_mark(&self, name: Name) -> u64 {
+        let waiting = match self.away.streams.get(&name) {
+            Some(_) if self.away.terminals.contains_key(&name) => MAX_STREAM_DATA,
+            Some(found) => {
+                let rest = found.fifo.as_ref().map_or(0, |fifo| fifo.rest.len());
+                rest + pipe::available(&found.fd).unwrap_or(0)
+            }
+            None => 0,
+        };
+        self.away_sent(name).unwrap_or(0) + waiting as u64
+    }
+
+    pub(super) fn away_flushed(&mut self, name: Name, total: u64) {
+        if let Some(Stream { kind: Kind::Output { flushed, .. }, .. }) =
+            self.away.streams.get_mut(&name)
+        {
+            *flushed = total.max(*flushed);
         }
     }
 
@@ -323,17 +384,20 @@ impl State {
     pub(super) fn away_pump(&mut self, home: u16, stream: StreamId, effects: &mut Effects) {
         let name = (home, stream);
         match self.away.streams.get(&name).map(|found| &found.kind) {
+            Some(Kind::Output { .. }) if self.away.paused.contains(name) => {
+                self.away_pump_paused(name, effects);
+            }
             Some(Kind::Output { .. }) => self.away_pump_output(name, effects),
             Some(Kind::Input { .. }) => self.away_pump_input(name, effects),
             None => {}
         }
     }
 
-    fn away_pump_output(&mut self, name: Name, effects: &mut Effects) {
+    pub(super) fn away_pump_output(&mut self, name: Name, effects: &mut Effects) {
         let (home, stream) = name;
         // Taken out of the table for the time, since the engine's buffers are needed with it.
         let Some(mut found) = self.away.streams.remove(&name) else { return };
-        let Kind::Output { core, source, slots, mark } = &mut found.kind else {
+        let Kind::Output { core, source, slots, mark, .. } = &mut found.kind else {
             self.away.streams.insert(name, found);
             return;
         };
@@ -450,10 +514,15 @@ impl State {
         } else if core.may_take() {
             let _ = self.epoll.modify(&found.fd, IN | ONCE, found.key);
         }
+        let has_output = core.mark(0) > 0;
         self.away.streams.insert(name, found);
         if ended {
+            if let Some(inode) = has_output.then(|| self.away_inode(name)).flatten() {
+                self.flushes.note_ended(name, inode);
+            }
             self.away_remove(name);
         }
+        self.request_flushes(name, emptied, effects);
         self.away_check_drain(program, effects);
     }
 

@@ -36,8 +36,18 @@ fn nobody(home: u16) -> ProgramKey {
 impl Engine {
     /// From now on FIFOs reach over nodes.
     pub(crate) fn bridge_fifos(&self, registrar: u16, host: Arc<dyn FifoHost>) {
+        self.lock().home.can_pause = host.tracks_peers();
         let bridge = Bridge::new(registrar, host, self.weak());
         let _ = self.fifos.0.set(bridge);
+    }
+
+    pub(super) fn report_fifo_overflow(&self) {
+        self.fifos.get().inspect(|bridge| bridge.report_overflow(super::unread::MAX_REST));
+    }
+
+    /// Lets placed programs write again to the FIFOs that have got a reader.
+    pub(crate) fn resume_placed_writers(&self) {
+        self.locked(super::State::home_resume_idle);
     }
 
     /// See [`crate::Carrier::fifo_opening`].

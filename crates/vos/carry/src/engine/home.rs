@@ -64,6 +64,8 @@ pub(crate) struct Stream {
     outlives_readers: bool,
     /// That FIFO has no reader, and `fd` is not watched until the program writes or closes.
     is_idle: bool,
+    /// The target has been told that the FIFO has no reader.
+    is_target_paused: bool,
     /// See [`State::home_rest`].
     rest: Option<(u64, usize)>,
     /// Whether its pipe stands in for one of a further node, once that matters.
@@ -134,6 +136,8 @@ pub(super) struct Home {
     pub(super) waiting_locks: HashMap<(u16, u64), Waiting>,
     /// See [`crate::Carrier::on_double_read`].
     on_double_read: Option<Arc<dyn Fn(ProgramKey) + Send + Sync>>,
+    /// Whether all nodes understand [`CarryMessage::StreamPaused`].
+    pub(super) can_pause: bool,
     next: u64,
 }
 
@@ -206,6 +210,7 @@ impl State {
             paused: false,
             outlives_readers: false,
             is_idle: false,
+            is_target_paused: false,
             rest: None,
             goes_on: None,
         };
@@ -242,6 +247,7 @@ impl State {
             paused: false,
             outlives_readers: false,
             is_idle: false,
+            is_target_paused: false,
             rest: None,
             goes_on: None,
         };
@@ -318,6 +324,27 @@ impl State {
                 self.home.ahead.remove(&pipe);
                 self.home_recalled_all(pipe, effects);
             }
+        }
+        self.answer_flushes(stream, effects);
+    }
+
+    pub(super) fn home_output_core(&self, stream: StreamId) -> Option<&OutputReceiver> {
+        match &self.home.streams.get(&stream)?.kind {
+            Kind::Output { core, .. } => Some(core),
+            Kind::Input { .. } => None,
+        }
+    }
+
+    /// The descriptor that a placed program's output goes to.
+    pub(super) fn home_program_output(&self, stream: StreamId) -> Option<&OwnedFd> {
+        self.home.streams.get(&stream).filter(|it| it.unread.is_none()).map(|it| &it.fd)
+    }
+
+    /// Resumes the idle streams whose FIFO has a reader again.
+    pub(super) fn home_resume_idle(&mut self, effects: &mut Effects) {
+        let idle = self.home.streams.iter().filter(|(_, it)| it.is_idle);
+        for stream in Vec::from_iter(idle.map(|(stream, _)| *stream)) {
+            self.home_pump_output(stream, effects);
         }
     }
 
@@ -482,6 +509,10 @@ impl State {
         };
         if std::mem::take(&mut found.is_idle) {
             let _ = self.epoll.add(&found.fd, found.events, found.key);
+            if found.is_target_paused && !super::no_reader(&found.fd) {
+                found.is_target_paused = false;
+                effects.post(found.to, CarryMessage::StreamPaused { stream, is_paused: false });
+            }
         }
         if self.home.held.contains_key(&found.program) {
             if found.events != 0 {
@@ -530,11 +561,13 @@ impl State {
         let events = if core.wants_writable() { OUT } else { 0 };
         let finished = core.finished();
         found.make_room();
-        if finished {
-            self.home_remove(stream, effects);
-        } else if events != found.events {
+        if !finished && events != found.events {
             found.events = events;
             let _ = self.epoll.modify(&found.fd, events, found.key);
+        }
+        self.answer_flushes(stream, effects);
+        if finished {
+            self.home_remove(stream, effects);
         }
         self.home_check_drain(program, effects);
     }
@@ -570,6 +603,9 @@ impl State {
 
     /// Nobody reads the real pipe any more.
     fn home_output_broken(&mut self, stream: StreamId, effects: &mut Effects) {
+        if self.home_program_output(stream).is_some_and(|fd| self.away_is_paused(fd)) {
+            self.home_outlive_readers(stream);
+        }
         match self.home.streams.get_mut(&stream) {
             Some(Stream { unread: Some(unread), paused, fd, .. }) => {
                 if !std::mem::replace(paused, true) {
@@ -581,11 +617,16 @@ impl State {
                 outlives_readers: true,
                 kind: Kind::Output { core, .. },
                 is_idle,
+                is_target_paused,
+                to,
                 fd,
                 program,
                 ..
             }) if !core.has_ended() && !core.wants_writable() => {
                 *is_idle = true;
+                if self.home.can_pause && !std::mem::replace(is_target_paused, true) {
+                    effects.post(*to, CarryMessage::StreamPaused { stream, is_paused: true });
+                }
                 let (_, program) = (self.epoll.remove(&*fd), *program);
                 self.home_check_drain(program, effects);
             }

@@ -66,6 +66,7 @@ impl Typed {
 /// Away: a stand-in.
 pub(crate) struct StandIn {
     device: u64,
+    pub(super) inode: u64,
     /// Open until the program ends: a program may close its terminal before, and when nobody has it
     /// open its master is over, which would hang up on the program.
     pub(super) held: Option<OwnedFd>,
@@ -80,9 +81,16 @@ pub(crate) struct StandIn {
 
 impl StandIn {
     pub(crate) fn new(slave: OwnedFd, output: u32) -> dvs_sys::error::Result<Self> {
-        let device = fstat(&slave)?.rdev;
+        let (device, inode) = fstat(&slave).map(|it| (it.rdev, it.inode))?;
         let newlines = undone(output);
-        Ok(StandIn { device, held: Some(slave), newlines, asked: (0, false), keys_since: None })
+        Ok(StandIn {
+            device,
+            inode,
+            held: Some(slave),
+            newlines,
+            asked: (0, false),
+            keys_since: None,
+        })
     }
 
     /// Closes the slave after the program's exit. A terminal cannot take input back, so unread input is reported on it.

@@ -17,7 +17,7 @@ use crate::fifo::FifoId;
 use crate::messages::{CarryMessage, MAX_RECORD, MAX_STREAM_DATA, StreamId};
 
 /// Most bytes that a node keeps of all FIFOs together.
-const MAX_REST: usize = 128 << 20;
+pub(super) const MAX_REST: usize = 128 << 20;
 
 /// Where the FIFO is read: the streams that were cut together, until all senders have ended them.
 pub(super) struct Cut {
@@ -101,19 +101,13 @@ impl Rests {
         self.0.iter_mut().find(|rest| rest.from.as_ref().is_some_and(|(from, _)| *from == name))
     }
 
-    /// Bytes of a stream have come back, if it is one of these.
-    pub(super) fn add(&mut self, name: (u16, StreamId), bytes: &[u8]) {
+    /// Stores returned bytes of a stream, if it is one of these. False if they exceed the limit.
+    pub(super) fn add(&mut self, name: (u16, StreamId), bytes: &[u8]) -> bool {
         let used = self.0.iter().map(|rest| rest.back.len() + rest.unsent.len()).sum();
         let room = MAX_REST.saturating_sub(used);
-        if let Some(rest) = self.coming(name) {
-            if bytes.len() > room {
-                log::error!(
-                    "FIFOs without a reader hold over {} MiB; further data is dropped",
-                    MAX_REST >> 20
-                );
-            }
-            rest.back.extend_from_slice(&bytes[..bytes.len().min(room)]);
-        }
+        let Some(rest) = self.coming(name) else { return true };
+        rest.back.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        bytes.len() <= room
     }
 
     /// All have.
@@ -214,7 +208,7 @@ mod tests {
         let (mut rests, over) = (Rests::default(), Arc::default());
         let fifo = expect(&mut rests, 1, b"c", &over);
         for (node, bytes) in [(2, b"a"), (3, b"x"), (2, b"b")] {
-            rests.add((node, StreamId(1)), bytes);
+            assert!(rests.add((node, StreamId(1)), bytes));
         }
         assert_eq!(over.load(Ordering::Relaxed), 0);
         rests.node_gone(2);
@@ -228,7 +222,7 @@ mod tests {
         let (mut rests, over) = (Rests::default(), Arc::default());
         let all = 0..100;
         let fifos: Vec<_> = all.map(|number| expect(&mut rests, number, b"x", &over)).collect();
-        rests.add((2, StreamId(1)), &vec![0; MAX_REST + 1]);
+        assert!(!rests.add((2, StreamId(1)), &vec![0; MAX_REST + 1]));
         let kept: Vec<usize> = fifos.iter().map(|fifo| rests.take(*fifo).len()).collect();
         assert_eq!(kept[..3], [1, MAX_REST - 99, 1]);
         assert_eq!(over.load(Ordering::Relaxed), 100);

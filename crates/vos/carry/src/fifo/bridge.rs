@@ -4,7 +4,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, Weak};
+use std::sync::{Arc, Condvar, Mutex, Once, Weak};
 use std::time::{Duration, Instant};
 
 use super::core::{Core, Loan, World};
@@ -52,6 +52,7 @@ pub(crate) struct Bridge {
     engine: Weak<Engine>,
     inbox: Mutex<Inbox>,
     wake: Condvar,
+    overflow: Once,
 }
 
 impl Bridge {
@@ -61,12 +62,16 @@ impl Bridge {
         engine: Weak<Engine>,
     ) -> Arc<Bridge> {
         let (inbox, wake) = (Mutex::default(), Condvar::new());
-        Arc::new(Bridge { registrar, host, engine, inbox, wake })
+        Arc::new(Bridge { registrar, host, engine, inbox, wake, overflow: Once::new() })
     }
 
     /// Opens an end of a FIFO in the container.
     pub(crate) fn open(&self, fifo: FifoId, end: FifoEnd, flags: i32) -> Result<OwnedFd, i32> {
         self.host.open(fifo, end, flags)
+    }
+
+    pub(crate) fn report_overflow(&self, limit: usize) {
+        self.overflow.call_once(|| self.host.overflowed(limit));
     }
 
     /// A thread is about to open; returns when it may go on.
@@ -353,6 +358,9 @@ impl World for Doing<'_> {
     fn hold(&mut self, fifo: FifoId, end: FifoEnd) {
         if !self.held.contains_key(&(fifo, end)) {
             self.held.extend(self.open(fifo, end, BOTH).map(|open| ((fifo, end), open)));
+        }
+        if end == FifoEnd::Writers {
+            self.bridge.engine.upgrade().inspect(|engine| engine.resume_placed_writers());
         }
     }
 

@@ -31,12 +31,11 @@ impl Peers {
         self.invalidate();
     }
 
-    /// Counts a newcomer as a keeper.
-    pub(super) fn admit(&mut self, node: u16) {
+    pub(super) fn promote_to_keeper(&mut self, node: u16) {
         self.keepers.extend(self.newcomers.remove_entry(&node));
     }
 
-    pub(super) fn admit_all(&mut self) {
+    pub(super) fn promote_all(&mut self) {
         self.keepers.append(&mut self.newcomers);
     }
 

@@ -82,7 +82,7 @@ impl Writer {
             world.release(fifo, FifoEnd::Writers);
         }
         if self.peers.has_newcomers() && self.is_open(world) {
-            self.peers.admit_all();
+            self.peers.promote_all();
         }
         match self.stage {
             Stage::Open(reader, stream) if world.flows(reader, stream) => {
@@ -129,7 +129,7 @@ impl Writer {
                 world.forget(self.fifo);
             }
         }
-        self.peers.admit_all();
+        self.peers.promote_all();
         if !is_open && !is_asked && !is_kept {
             world.post(self.registrar, self.fifo, FifoMessage::Withdraw);
             if let Some(caller) = self.caller {
@@ -168,7 +168,7 @@ impl Writer {
     /// Openings go on; without a reader the kernel lets them wait, or fail if they do not want to.
     fn let_in(&mut self, world: &mut dyn World, stage: Stage) {
         self.stage = stage;
-        self.peers.admit_all();
+        self.peers.promote_all();
         for Ask { number, opener, .. } in self.asked.drain(..) {
             world.answer(number, Ok(None));
             self.openers.push(opener);
@@ -190,7 +190,9 @@ impl Writer {
             (FifoMessage::Peers(PeerMessage::Began(node, epoch)), _) => {
                 self.peers.began(node, epoch);
             }
-            (FifoMessage::Peers(PeerMessage::Connected(node)), _) => self.peers.admit(node),
+            (FifoMessage::Peers(PeerMessage::Connected(node)), _) => {
+                self.peers.promote_to_keeper(node);
+            }
             (FifoMessage::Peers(PeerMessage::Probed(continues)), _) => {
                 self.peers.answered(from, continues);
             }

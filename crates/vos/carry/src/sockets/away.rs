@@ -8,12 +8,13 @@
 
 use std::io::IoSlice;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use dvs_sys::socket::{self, Ahead};
 
 use super::holders::{self, Holder};
 use super::relay::{End, MAX_REST, Relay, WINDOW, Way, events, in_band, is_broken, waiting};
-use super::{MAX_SOCKET_DATA, Maker, SocketNote};
+use super::{MAX_SOCKET_DATA, Maker, SocketNote, Then};
 use crate::core::{Backlog, INPUT_WINDOW};
 use crate::messages::{ProgramKey, StreamId};
 
@@ -53,6 +54,9 @@ pub(crate) struct StandIn {
     /// Output that was sent, and that home has written.
     sent: u64,
     taken: u64,
+    flushed: u64,
+    /// The waiters for output, each with its total.
+    flushes: Vec<(u64, Arc<Then>)>,
     /// So much more is sent without waiting for that: the program has ended.
     rest: usize,
     output_shut: Shut,
@@ -78,6 +82,8 @@ impl StandIn {
             input_shut: Shut::No,
             sent: 0,
             taken: 0,
+            flushed: 0,
+            flushes: Vec::new(),
             rest: 0,
             output_shut: Shut::No,
             broken: false,
@@ -285,7 +291,14 @@ impl Relay {
             SocketNote::Taken(total) => it.taken = total.clamp(it.taken, it.sent),
             SocketNote::Recall => it.recalled = true,
             SocketNote::End => it.input_shut = Shut::Behind,
-            SocketNote::Broken { reset } => it.stop_reading(reset, &mut self.buffer),
+            SocketNote::Broken { reset } => {
+                it.stop_reading(reset, &mut self.buffer);
+                it.flushes.clear();
+            }
+            SocketNote::Flushed(total) => {
+                it.flushed = it.flushed.max(total);
+                it.flushes.retain(|(other, _)| *other > total);
+            }
             SocketNote::Shutdown => {
                 // Programs placed from here may have output under way, too.
                 let inode = it.end.inode;
@@ -297,9 +310,21 @@ impl Relay {
             SocketNote::Ready
             | SocketNote::Recalled(_)
             | SocketNote::Killed
+            | SocketNote::Flush(_)
             | SocketNote::Returned { .. } => {}
         }
         self.stand_in_happened(stream);
+    }
+
+    /// Holds `waiter` until the output of the stand-in with this inode has reached the real socket.
+    pub(crate) fn flush(&mut self, inode: u64, waiter: Arc<Then>) {
+        let stream = self.shared.get(&inode).and_then(|shared| shared.stand_in);
+        let Some(it) = stream.and_then(|stream| self.stand_ins.get_mut(&stream)) else { return };
+        let total = it.sent + waiting(&it.end.fd) as u64;
+        if total > it.flushed && !it.broken {
+            it.flushes.push((total, waiter));
+            self.way.post(&it.end, SocketNote::Flush(total));
+        }
     }
 
     /// Somebody has used it, and may close it next.

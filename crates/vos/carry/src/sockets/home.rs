@@ -36,6 +36,8 @@ pub(crate) struct Real {
     killed: bool,
     /// The program's end waits until so much is written.
     drain: Option<(u64, Arc<Then>)>,
+    /// The totals of output whose flush the target has requested.
+    flushes: Vec<u64>,
     _exported: Arc<()>,
 }
 
@@ -55,6 +57,7 @@ impl Real {
             held: 0,
             killed: false,
             drain: None,
+            flushes: Vec::new(),
             _exported: exported,
         }
     }
@@ -259,6 +262,7 @@ impl Relay {
             }
             SocketNote::Broken { .. } => socket::end_reading(&real.end.fd),
             SocketNote::Killed => real.killed = true,
+            SocketNote::Flush(total) => real.flushes.push(total),
             SocketNote::Closed => {
                 (real.open, real.closing) = (false, true);
                 self.changed.insert(inode);
@@ -266,6 +270,7 @@ impl Relay {
             SocketNote::Ready
             | SocketNote::Recall
             | SocketNote::Returned { .. }
+            | SocketNote::Flushed(_)
             | SocketNote::Shutdown => {}
         }
         self.pump_real(stream);
@@ -274,9 +279,14 @@ impl Relay {
     /// Moves what can be moved.
     pub(super) fn pump_real(&mut self, stream: StreamId) {
         self.transfer_real(stream);
-        if let Some(inode) = self.reals.get(&stream).map(|real| real.end.inode) {
-            self.continue_shutdown(inode, None);
+        let Some(real) = self.reals.get_mut(&stream) else { return };
+        let (inode, written) = (real.end.inode, real.output.written());
+        if let Some(total) = real.flushes.extract_if(.., |total| *total <= written).max() {
+            // The socket may be a stand-in itself.
+            let answer = self.way.post_later(&real.end, SocketNote::Flushed(total));
+            self.flush(inode, Arc::new(answer));
         }
+        self.continue_shutdown(inode, None);
     }
 
     fn transfer_real(&mut self, stream: StreamId) {

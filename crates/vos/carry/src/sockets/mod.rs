@@ -143,6 +143,10 @@ impl Sockets {
         }
     }
 
+    pub(crate) fn stand_in_inodes(&self) -> Vec<u64> {
+        self.makers.lock().unwrap().keys().copied().collect()
+    }
+
     /// Real sockets, and stand-ins.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (Arc::strong_count(&self.reals) - 1, Arc::strong_count(&self.stand_ins) - 1)

@@ -74,4 +74,8 @@ pub enum SocketNote {
     },
     /// Origin to target: another holder shuts the socket down. Further writes fail, and `End` follows the output.
     Shutdown,
+    /// Target to origin: asks for `Flushed` once so much output has reached the real socket.
+    Flush(u64),
+    /// Origin to target: it has.
+    Flushed(u64),
 }

@@ -144,6 +144,16 @@ impl Way {
         self.post_to(end.peer, end.stream, note);
     }
 
+    /// Posts the note when the result is dropped.
+    pub(super) fn post_later(&self, end: &End, note: SocketNote) -> Then {
+        let (engine, to, stream) = (self.engine.clone(), end.peer, end.stream);
+        Then::new(move || {
+            engine
+                .upgrade()
+                .inspect(|engine| engine.post(to, CarryMessage::Socket { stream, note }));
+        })
+    }
+
     pub(super) fn double_read(&self, program: ProgramKey) {
         if let Some(engine) = self.engine.upgrade() {
             engine.locked(|state, effects| state.home_double_read(program, effects));
