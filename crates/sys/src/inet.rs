@@ -76,7 +76,7 @@ impl Plain for [u8; 8] {}
 impl Plain for [u32; 2] {}
 impl Plain for [u32; 5] {}
 impl Plain for [u32; 8] {}
-impl Plain for [u64; 17] {}
+impl Plain for [u64; 27] {}
 
 pub(crate) fn get<T: Plain>(socket: &impl AsFd, level: i32, option: i32) -> Result<T> {
     let mut value = T::default();

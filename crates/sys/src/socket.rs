@@ -71,7 +71,17 @@ pub fn peek_now(socket: impl AsFd, buffer: &mut [u8]) -> Result<Heard> {
 /// # Errors
 /// It is not a TCP socket.
 pub fn bytes_received(socket: &impl AsFd) -> Result<u64> {
-    Ok(get::<[u64; 17]>(socket, libc::IPPROTO_TCP, libc::TCP_INFO)?[16])
+    Ok(get::<[u64; 27]>(socket, libc::IPPROTO_TCP, libc::TCP_INFO)?[16])
+}
+
+/// The bytes that were written to a TCP socket since it was connected. A FIN that is not sent yet counts as one.
+///
+/// # Errors
+/// It is not a TCP socket.
+pub fn bytes_written(socket: &impl AsFd) -> Result<u64> {
+    let info = get::<[u64; 27]>(socket, libc::IPPROTO_TCP, libc::TCP_INFO)?;
+    let (not_sent, sent, retransmitted) = (info[18] & u64::from(u32::MAX), info[25], info[26]);
+    Ok(sent.saturating_sub(retransmitted) + not_sent)
 }
 
 /// What a unix socket has to read next.

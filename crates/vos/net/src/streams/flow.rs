@@ -58,6 +58,10 @@ pub struct Flow {
     heard_end: bool,
     /// The socket here has been told so.
     passed_end: bool,
+    /// Bytes sent in all.
+    total_sent: u64,
+    /// Bytes that the socket has taken in all.
+    total_taken: u64,
 }
 
 impl Flow {
@@ -70,6 +74,15 @@ impl Flow {
     /// So many were read and sent; a record may be longer than the room.
     pub fn sent(&mut self, bytes: usize, descriptors: usize) {
         self.room = self.room.saturating_sub_unsigned(room_of(bytes, descriptors, true));
+        self.total_sent += bytes as u64;
+    }
+
+    pub(super) fn total_sent(&self) -> u64 {
+        self.total_sent
+    }
+
+    pub(super) fn total_taken(&self) -> u64 {
+        self.total_taken
     }
 
     /// The socket has no more, and the other end has been told.
@@ -145,6 +158,7 @@ impl Flow {
     /// answer: how much room the other end is to be told of, if it is worth a message.
     pub fn took(&mut self, bytes: usize) -> Option<usize> {
         let mut room = bytes;
+        self.total_taken += bytes as u64;
         if let Some(piece) = self.waiting.front_mut() {
             piece.from += bytes;
             let is_last = piece.from >= piece.bytes.len();
@@ -159,6 +173,7 @@ impl Flow {
 
     /// The same for so many bytes of a piece of `length` that has not waited.
     pub fn took_at_once(&mut self, bytes: usize, length: usize) -> Option<usize> {
+        self.total_taken += bytes as u64;
         self.give_back(room_of(bytes, 0, bytes >= length))
     }
 

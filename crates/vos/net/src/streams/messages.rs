@@ -137,6 +137,10 @@ pub enum SharingNote {
     Shutdown,
     /// Another holder has also read what the borrower reported.
     DoubleRead,
+    /// The borrower asks for `Flushed` once so many bytes of its output have reached the real socket.
+    Flush(u64),
+    /// They have.
+    Flushed(u64),
 }
 
 /// Descriptors on their way.

@@ -19,7 +19,7 @@ pub use self::opening::Opening;
 pub(crate) use self::opening::tcp_pair;
 use self::passing::{Passing, Worker};
 pub use self::sharing::SharingHost;
-use self::sharing::{COPY_WINDOW, Monitor, Sharing};
+use self::sharing::{COPY_WINDOW, ClosedFlushes, Monitor, Sharing};
 use crate::handover::{Daemon, SocketKey};
 use crate::linger::Unsent;
 use crate::member::Unreachable;
@@ -194,6 +194,7 @@ pub struct Streams {
     watched: Mutex<bool>,
     worker: Worker,
     monitor: Monitor,
+    closed_flushes: ClosedFlushes,
     daemon: OnceLock<Arc<dyn Daemon>>,
 }
 
@@ -227,6 +228,7 @@ impl Streams {
             watched: Mutex::new(false),
             worker: Worker::default(),
             monitor: Monitor::default(),
+            closed_flushes: ClosedFlushes::default(),
             daemon: OnceLock::new(),
         });
         streams.epoll.add(&streams.stop, libc::EPOLLIN as u32, STOP)?;
@@ -433,6 +435,7 @@ impl Streams {
             return end.map_or((), |end| self.explain(&end, "it cannot be made there"));
         }
         let locked = end.as_ref().map(|end| (end, end.state()));
+        self.closed_flushes.observe(from, id, &note);
         let Some((end, mut state)) = locked.filter(|(_, state)| !state.over) else {
             if let Note::Passing(parcel, _) = note {
                 self.post(from, encode(id, Note::Returned(parcel)));
@@ -590,6 +593,7 @@ impl Streams {
                 socket::end_writing(&end.socket);
             }
         }
+        self.answer_flushes(end, &mut state);
         if state.closing && !state.flow.has_rest() {
             state.over = true;
             drop(state);
@@ -728,6 +732,7 @@ impl Streams {
 
     /// A node is gone: connections to it end.
     pub fn node_lost(&self, node: u16) {
+        self.closed_flushes.node_lost(node);
         let ends: Vec<Arc<End>> =
             self.table().by_id.values().filter(|end| end.peer == node).cloned().collect();
         for end in ends {

@@ -3,6 +3,7 @@
 //! Only the stand-in itself shows how much is unread, and only until its last close. So input is written to it only
 //! while this end has a duplicate. That hides the program's close, which the monitor has to find.
 
+use super::flush::Flushes;
 use super::{Schedule, Sharing};
 use crate::streams::messages::SharingNote;
 use crate::streams::{COPY_WINDOW, End, State, Streams};
@@ -18,7 +19,7 @@ pub(in crate::streams) struct Borrower {
     /// `None` while the stand-in is closed, or in a message that no program has received.
     pub(super) duplicate: Option<OwnedFd>,
     /// No holder was found, so the duplicate is closed as soon as the stand-in is empty.
-    is_releasing: bool,
+    has_no_holder: bool,
     /// Bytes written to the stand-in.
     written: u64,
     /// Bytes or records that were written to it and not reported as read.
@@ -26,6 +27,7 @@ pub(in crate::streams) struct Borrower {
     pub(super) is_recalled: bool,
     pub(super) must_shut_down: bool,
     pub(super) was_shut_down: bool,
+    pub(super) flushes: Flushes,
 }
 
 impl Borrower {
@@ -33,17 +35,18 @@ impl Borrower {
         Borrower {
             schedule: Schedule::new(inode, FIRST_SEARCH),
             duplicate: Some(duplicate),
-            is_releasing: false,
+            has_no_holder: false,
             written: 0,
             unreported: 0,
             is_recalled: false,
             must_shut_down: false,
             was_shut_down: false,
+            flushes: Flushes::default(),
         }
     }
 
     pub(super) fn accepts_input(&self) -> bool {
-        self.duplicate.is_some() && !self.is_releasing && !self.is_recalled
+        self.duplicate.is_some() && !self.has_no_holder && !self.is_recalled
     }
 
     pub(super) fn has_copies(&self) -> bool {
@@ -100,14 +103,14 @@ impl Streams {
     /// Applies the result of a search for the stand-in's holders.
     pub(super) fn update_holder(&self, end: &End, borrower: &mut Borrower) {
         let Some(holder) = borrower.schedule.holder else {
-            if !std::mem::replace(&mut borrower.is_releasing, true) && borrower.has_copies() {
+            if !std::mem::replace(&mut borrower.has_no_holder, true) && borrower.has_copies() {
                 self.post_sharing(end, SharingNote::Recall);
             }
             return;
         };
         let inode = borrower.schedule.inode;
         borrower.duplicate = borrower.duplicate.take().or_else(|| holder.duplicate(inode));
-        borrower.is_releasing = false;
+        borrower.has_no_holder = false;
     }
 
     /// Reports reads, and carries out the lender's requests as far as possible.
@@ -136,7 +139,8 @@ impl Streams {
             borrower.was_shut_down = true;
             self.monitor.shut_down(duplicate);
         }
-        if borrower.is_releasing && !borrower.has_copies() {
+        if borrower.has_no_holder && !borrower.has_copies() && borrower.duplicate.is_some() {
+            self.retain_flush(end, borrower, &state.flow);
             borrower.duplicate = None;
         }
     }

@@ -23,6 +23,8 @@ pub(in crate::streams) struct Lender {
     /// The monitor has found no other holder.
     pub(super) is_only_holder: bool,
     pub(super) has_requested_shutdown: bool,
+    /// The totals of output whose flush the borrower has requested.
+    pub(super) flushes: Vec<u64>,
 }
 
 impl Lender {
@@ -34,6 +36,7 @@ impl Lender {
             is_queued,
             is_only_holder: false,
             has_requested_shutdown: false,
+            flushes: Vec::new(),
         }
     }
 

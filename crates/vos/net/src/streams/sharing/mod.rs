@@ -5,14 +5,16 @@
 //! exclusive and is relayed like any other.
 
 mod borrower;
+mod flush;
 mod lender;
 mod monitor;
 mod scan;
 
 pub(super) use self::borrower::Borrower;
+pub(super) use self::flush::ClosedFlushes;
 pub(super) use self::lender::{COPY_WINDOW, Lender};
 pub(super) use self::monitor::Monitor;
-use self::monitor::{Schedule, Suspect};
+use self::monitor::{LastHolder, Schedule};
 use super::messages::{Note, SharingNote, encode};
 use super::{End, State, Streams};
 use dvs_sys::socket;
@@ -83,8 +85,9 @@ impl Streams {
         self.post(end.peer, encode(end.id, Note::Sharing(note)));
     }
 
-    /// Tells other nodes what was read here from shared connections, so that a message sent next does not overtake it.
-    pub fn synchronize(&self) {
+    /// Sends the reads and the output of shared connections, so that a message sent next does not overtake them.
+    pub fn synchronize(self: &Arc<Self>) {
+        self.monitor.borrowers().iter().for_each(|end| self.send_output(end));
         for end in self.monitor.ends_with_copies() {
             let state = &mut *end.state();
             self.report_reads(&end, state);
@@ -96,11 +99,13 @@ impl Streams {
 
     /// Synchronizes before a message that was received from an end's socket is sent. May release the lock meanwhile.
     pub(super) fn synchronize_before_sending<'a>(
-        &self,
+        self: &Arc<Self>,
         end: &'a Arc<End>,
         mut state: MutexGuard<'a, State>,
     ) -> MutexGuard<'a, State> {
-        if self.monitor.ends_with_copies().iter().all(|other| Arc::ptr_eq(other, end)) {
+        let mut shared =
+            self.monitor.ends_with_copies().into_iter().chain(self.monitor.borrowers());
+        if shared.all(|other| Arc::ptr_eq(&other, end)) {
             self.report_reads(end, &mut state);
             return state;
         }
@@ -121,11 +126,15 @@ impl Streams {
         match (&mut state.sharing, note) {
             (Sharing::Lender(lender), SharingNote::Read(count)) => {
                 if !lender.consume(end, count as usize) {
-                    let suspect = lender.schedule.suspect();
+                    let holder = lender.schedule.last_holder();
                     drop(state);
-                    return self.end_for_double_read(end, suspect);
+                    return self.end_for_double_read(end, holder);
                 }
                 self.monitor.wake();
+            }
+            (Sharing::Lender(lender), SharingNote::Flush(total)) => lender.flushes.push(total),
+            (Sharing::Borrower(borrower), SharingNote::Flushed(total)) => {
+                borrower.flushes.complete(total);
             }
             (Sharing::Lender(lender), SharingNote::Recall) => self.recall(end, lender),
             (Sharing::Lender(lender), SharingNote::Recalled) => lender.recalled(),
@@ -133,9 +142,9 @@ impl Streams {
             (Sharing::Borrower(borrower), SharingNote::Shutdown) => borrower.must_shut_down = true,
             (Sharing::Borrower(_), SharingNote::Exclusive) => state.sharing = Sharing::Exclusive,
             (Sharing::Borrower(borrower), SharingNote::DoubleRead) => {
-                let suspect = borrower.schedule.suspect();
+                let holder = borrower.schedule.last_holder();
                 drop(state);
-                return self.monitor.report_double_read(suspect, true);
+                return self.monitor.report_double_read(holder, true);
             }
             // The borrower sent it before it learned that the connection is exclusive.
             _ => {}
@@ -144,9 +153,9 @@ impl Streams {
     }
 
     /// Ends the connection for all of its holders.
-    fn end_for_double_read(&self, end: &End, suspect: Suspect) {
+    fn end_for_double_read(&self, end: &End, holder: LastHolder) {
         self.post_sharing(end, SharingNote::DoubleRead);
-        self.monitor.report_double_read(suspect, false);
+        self.monitor.report_double_read(holder, false);
         socket::end_reading(&end.socket);
         socket::end_writing(&end.socket);
         self.fail(end, end.state(), libc::ECONNRESET);

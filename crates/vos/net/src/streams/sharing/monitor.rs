@@ -21,7 +21,7 @@ const SEARCH_INTERVAL: (Duration, Duration) =
 const MAX_SYNCHRONIZED: usize = 64;
 
 /// The inode of a socket that was read twice, and its last known holder.
-pub(super) type Suspect = (u64, Option<Holder>);
+pub(super) type LastHolder = (u64, Option<Holder>);
 
 /// The polling state of one end.
 pub(super) struct Schedule {
@@ -38,7 +38,7 @@ impl Schedule {
         Schedule { inode, holder: None, active: now, next_search: now + first_search }
     }
 
-    pub(super) fn suspect(&self) -> Suspect {
+    pub(super) fn last_holder(&self) -> LastHolder {
         (self.inode, self.holder)
     }
 
@@ -107,6 +107,20 @@ impl Monitor {
         self.ends(|it| it.is_lender && it.inode == inode)
     }
 
+    pub(super) fn borrowers(&self) -> Vec<Arc<End>> {
+        let mut ends = self.ends(|it| !it.is_lender);
+        ends.truncate(MAX_SYNCHRONIZED);
+        ends
+    }
+
+    pub(super) fn borrowers_of(&self, inode: u64) -> Vec<Arc<End>> {
+        self.ends(|it| !it.is_lender && it.inode == inode)
+    }
+
+    pub(super) fn borrowed_inodes(&self) -> Vec<u64> {
+        self.lists().entries.iter().filter(|it| !it.is_lender).map(|it| it.inode).collect()
+    }
+
     pub(super) fn ends_with_copies(&self) -> Vec<Arc<End>> {
         let mut ends = self.ends(|_| true);
         ends.retain(|end| end.has_copies.load(Ordering::SeqCst));
@@ -135,7 +149,7 @@ impl Monitor {
         Scan::new(self.host.get().map(|host| host.processes()).unwrap_or_default())
     }
 
-    pub(super) fn report_double_read(&self, (inode, last): Suspect, is_receiver: bool) {
+    pub(super) fn report_double_read(&self, (inode, last): LastHolder, is_receiver: bool) {
         log::warn!("two nodes have read the same bytes of a passed connection");
         let Some(host) = self.host.get() else { return };
         let (holder, processes) = (self.scan().holder(inode, None), host.processes());
@@ -260,8 +274,7 @@ impl Streams {
         for Search { end, inode, own } in searches {
             let Some(end) = end.upgrade() else { continue };
             let holder = [&first].into_iter().chain(&second).find_map(|it| it.holder(*inode, *own));
-            let is_stand_in =
-                !self.monitor.ends(|it| !it.is_lender && it.inode == *inode).is_empty();
+            let is_stand_in = !self.monitor.borrowers_of(*inode).is_empty();
             let mut state = end.state();
             let Some(schedule) = state.sharing.schedule() else { continue };
             schedule.holder = holder;

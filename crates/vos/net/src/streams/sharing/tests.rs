@@ -150,6 +150,23 @@ fn the_sender_keeps_reading_after_a_receiver_with_pending_output_has_closed() {
 }
 
 #[test]
+fn a_flush_outlives_the_receiver_and_ends_when_the_output_is_written() {
+    let Passed { nodes, client, sender: _sender, mut receiver } = pass(unix_pair);
+    let second = Arc::clone(&nodes.lock().unwrap()[1]);
+    let inode = second.borrowed_sockets()[0];
+    receiver.write_all(&vec![7; 600_000]).unwrap();
+    drop(receiver);
+    until("the receiver's node has closed", || second.count() == 0);
+    let (waiter, done) = std::sync::mpsc::channel();
+    second.flush_output(inode, &waiter);
+    drop(waiter);
+    assert_eq!(done.try_recv(), Err(std::sync::mpsc::TryRecvError::Empty));
+    read(&client, 600_000);
+    assert!(done.recv().is_err());
+    until("the flush is forgotten", || second.borrowed_sockets().is_empty());
+}
+
+#[test]
 fn a_shutdown_follows_the_output_of_the_receiver() {
     let Passed { nodes, mut client, sender, mut receiver } = pass(unix_pair);
     receiver.write_all(&vec![7; 600_000]).unwrap();
