@@ -1,5 +1,7 @@
 //! Small adapters between crates that do not know each other.
 
+use crate::net::fd_passing::ConnectionHolders;
+use crate::output_barrier::OutputBarrier;
 use dvs_carry::{
     AttachRequest, Attacher, Carrier, FifoEnd, FifoHost, FifoId, FileAttributes, Opener,
     SharedDescription, TerminalHost,
@@ -12,6 +14,7 @@ use dvs_fs_client::{Attached, Client, Folder, Hooks, Opening, SocketFile, Step, 
 use dvs_linux::{OpenCall, Personality};
 use dvs_net::datagrams::Datagrams;
 use dvs_net::datagrams::messages::File;
+use dvs_net::streams::SharingHost;
 use dvs_sys::task::TaskStatus;
 use std::collections::HashSet;
 use std::os::fd::OwnedFd;
@@ -195,11 +198,23 @@ pub(crate) struct FifoPort {
     pub(crate) client: Arc<Client>,
     pub(crate) launcher: Launcher,
     pub(crate) tracks_peers: bool,
+    pub(crate) holders: ConnectionHolders,
 }
 
 impl FifoHost for FifoPort {
     fn tracks_peers(&self) -> bool {
         self.tracks_peers
+    }
+
+    fn overflowed(&self, limit: usize) {
+        let cause = format!("FIFOs without a reader hold over {} MiB on one node", limit >> 20);
+        log::error!("{cause}; its programs are terminated");
+        let Some(personality) = self.holders.personality.get().and_then(Weak::upgrade) else {
+            return;
+        };
+        let processes = self.holders.processes();
+        processes.first().inspect(|first| personality.report_failure(**first, Some(&cause), false));
+        processes.into_iter().for_each(|process| personality.report_failure(process, None, true));
     }
 
     fn open(&self, fifo: FifoId, end: FifoEnd, flags: i32) -> Result<OwnedFd, i32> {
@@ -265,6 +280,7 @@ pub(crate) struct TreeHooks {
     pub(crate) personality: OnceLock<Weak<Personality>>,
     pub(crate) carrier: OnceLock<Weak<Carrier>>,
     pub(crate) datagrams: OnceLock<Weak<Datagrams>>,
+    pub(crate) barrier: OnceLock<Arc<OutputBarrier>>,
     user: OnceLock<Option<(u32, u32)>>,
     /// The container starts from a checkpoint, and is not served from a journal.
     pub(crate) corrects_proc: AtomicBool,
@@ -297,6 +313,18 @@ impl TreeHooks {
 impl Hooks for TreeHooks {
     fn any_user(&self) -> Option<(u32, u32)> {
         *self.user.get()?
+    }
+
+    fn locking(&self, thread: u32, handle: u64) {
+        self.barrier.get().inspect(|barrier| barrier.note_locker(thread, handle));
+    }
+
+    fn unlocking(&self, thread: u32, handle: u64) {
+        self.barrier.get().inspect(|barrier| barrier.before_unlock(thread, handle));
+    }
+
+    fn releasing(&self, handle: u64) {
+        self.barrier.get().inspect(|barrier| barrier.before_release(handle));
     }
 
     fn bridges_fifos(&self) -> bool {

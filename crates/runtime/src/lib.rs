@@ -22,6 +22,7 @@ mod load;
 pub mod member;
 pub mod messages;
 pub mod net;
+mod output_barrier;
 pub mod part;
 pub mod preflight;
 pub mod prewarm;

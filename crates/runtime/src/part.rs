@@ -31,6 +31,7 @@ use crate::net::fd_passing::{ConnectionHolders, Passing};
 use crate::net::inherited::Inherited;
 use crate::net::neighbours::AtHome;
 use crate::net::socket_proxy::{OutsideDatagrams, PartDoors, StreamPart};
+use crate::output_barrier::OutputBarrier;
 use crate::prewarm::Warm;
 use crate::process_manager::{Listener as NoticeListener, ManagerClient};
 use crate::sandbox::{id_map, sandbox};
@@ -318,21 +319,27 @@ impl Part {
             gids: id_map(&spec.groups),
         };
         let relayed = streams.as_ref().map(|it| Arc::downgrade(&it.streams)).unwrap_or_default();
-        let links = Arc::new(CarryLinks::new(carry.clone(), Arc::clone(&carry_directory), relayed));
+        let links =
+            Arc::new(CarryLinks::new(carry.clone(), Arc::clone(&carry_directory), relayed.clone()));
         let attacher = Arc::new(AttachPort(Arc::clone(client)));
         let carrier = Carrier::start(config, links, attacher)
             .map_err(|error| failed("its carrier", &error))?;
         let carrier = Arc::new(carrier);
+        let roots = (container.init, container.launcher_pid);
+        let holders = ConnectionHolders {
+            roots,
+            personality: Arc::clone(&later),
+            carrier: Arc::downgrade(&carrier),
+        };
+        let shares_sockets = description.extensions.level >= Level::SHARED_INIT;
+        let barrier =
+            Arc::new(OutputBarrier::new(Arc::downgrade(&carrier), relayed, Arc::clone(&later)));
+        if shares_sockets {
+            let _ = hooks.barrier.set(Arc::clone(&barrier));
+        }
         if let (Some(part), Some(doors)) = (&streams, doors) {
-            let roots = (container.init, container.launcher_pid);
-            let shares_sockets = description.extensions.level >= Level::SHARED_INIT;
             if shares_sockets {
-                let holders = ConnectionHolders {
-                    roots,
-                    personality: Arc::clone(&later),
-                    carrier: Arc::downgrade(&carrier),
-                };
-                part.streams.share_connections(Arc::new(holders));
+                part.streams.share_connections(Arc::new(holders.clone()));
             }
             passing.begin((&carrier, client), &part.streams, roots);
             carrier.carry_sockets(Arc::new(Inherited {
@@ -354,6 +361,7 @@ impl Part {
             peers: &linux_directory,
             network: network.as_ref(),
             streams: streams.as_ref(),
+            barrier: &barrier,
             lasting: site.lasting.as_ref().map(|site| &*site.lasting),
         })?;
         let _ = later.set(Arc::downgrade(&personality));
@@ -373,8 +381,12 @@ impl Part {
             launcher: launcher.clone(),
             launcher_pid: container.launcher_pid,
         }));
-        let tracks_peers = description.extensions.level >= Level::SHARED_INIT;
-        let fifos = FifoPort { client: Arc::clone(client), launcher, tracks_peers };
+        let fifos = FifoPort {
+            client: Arc::clone(client),
+            launcher,
+            tracks_peers: shares_sockets,
+            holders,
+        };
         carrier.bridge_fifos(description.home, Arc::new(fifos));
         carrier.watch_terminals(Arc::new(TerminalPort(Arc::downgrade(&personality))));
         hooks.set_container(&container);

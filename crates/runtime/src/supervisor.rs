@@ -2,6 +2,7 @@
 
 use crate::net::endpoints::NetPart;
 use crate::net::socket_proxy::{Outward, StreamPart};
+use crate::output_barrier::OutputBarrier;
 use crate::sandbox::id_map;
 use crate::takeover::Lasting;
 use crate::transport::{Directory, LinuxLinks};
@@ -36,6 +37,7 @@ pub(super) struct Services<'a> {
     pub(super) peers: &'a Arc<Directory>,
     pub(super) network: Option<&'a NetPart>,
     pub(super) streams: Option<&'a StreamPart>,
+    pub(super) barrier: &'a Arc<OutputBarrier>,
     /// Takeover state, if the container outlives its daemon.
     pub(super) lasting: Option<&'a Lasting>,
 }
@@ -93,6 +95,7 @@ fn parts(services: &Services<'_>, listener: OwnedFd) -> Parts {
         connections: streams.map(|part| {
             Arc::new(Outward {
                 streams: Arc::clone(&part.streams),
+                barrier: Arc::clone(services.barrier),
                 directory: Arc::clone(&part.directory),
                 launcher: container.launcher.clone(),
                 uids: id_map(&spec.users),

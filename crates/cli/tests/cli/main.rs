@@ -33,6 +33,7 @@ mod passing;
 mod passthrough;
 mod placement;
 mod projects;
+mod relayed_output;
 mod resources;
 mod restart;
 mod retry;

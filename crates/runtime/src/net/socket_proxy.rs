@@ -4,6 +4,7 @@
 
 use super::datagrams::DatagramPart;
 use super::fd_passing::Passing;
+use crate::output_barrier::OutputBarrier;
 use crate::send_queue::Poster;
 use crate::transport::Directory;
 use dvs_carry::IdMap;
@@ -151,6 +152,7 @@ pub(crate) fn seen(owner: &Owner) -> SocketOwner {
 
 /// Connects unix sockets of this node's programs to those of others.
 pub(crate) struct Outward {
+    pub(crate) barrier: Arc<OutputBarrier>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) directory: Arc<Directory>,
     pub(crate) launcher: Launcher,
@@ -222,11 +224,12 @@ impl Connections for Outward {
 
     fn is_unsettled(&self) -> bool {
         self.streams.synchronize();
-        self.datagrams.is_unsettled()
+        self.datagrams.is_unsettled() || !self.streams.borrowed_sockets().is_empty()
     }
 
     fn settle(&self) {
         self.datagrams.settle();
+        self.barrier.before_exit();
     }
 
     fn is_shared(&self, inode: u64) -> bool {

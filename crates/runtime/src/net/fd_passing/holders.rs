@@ -6,6 +6,7 @@ use dvs_net::streams::SharingHost;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock, Weak};
 
+#[derive(Clone)]
 pub(crate) struct ConnectionHolders {
     /// The host pids of the container's pid 1 and of its launcher.
     pub(crate) roots: (u32, u32),

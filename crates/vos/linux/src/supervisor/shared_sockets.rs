@@ -62,12 +62,19 @@ impl Personality {
 
     /// Reports that two nodes have read the same bytes of a passed connection, and kills the process if it is a holder.
     pub fn report_double_read(&self, process: u32, is_holder: bool) {
+        let cause = "programs on two nodes have read the same bytes of a passed connection";
+        self.report_failure(process, Some(cause), is_holder);
+    }
+
+    /// Names a failure of distribution on a process's standard error, and kills the process if `is_fatal`.
+    pub fn report_failure(&self, process: u32, cause: Option<&str>, is_fatal: bool) {
         let (Ok(handle), Ok(status)) = (pidfd_open(process), TaskStatus::read(process)) else {
             return;
         };
-        let line = "dvs: programs on two nodes have read the same bytes of a passed connection; run with --place home\n";
-        tell(&status, line.into());
-        if is_holder {
+        if let Some(cause) = cause {
+            tell(&status, format!("dvs: {cause}; run with --place home\n"));
+        }
+        if is_fatal {
             let _ = pidfd_send_signal(handle.as_fd(), libc::SIGKILL);
         }
     }

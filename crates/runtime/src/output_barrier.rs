@@ -1,0 +1,158 @@
+//! Orders relayed output before a lock's release, so that the next holder's output cannot overtake it.
+//!
+//! An unlock waits only for the outputs of its own process, because another program's reader may be stalled. The kernel
+//! names no process for a lock that ends at an exit or a last close, so the outputs are recorded when a lock is taken.
+
+use dvs_carry::Carrier;
+use dvs_linux::Personality;
+use dvs_net::streams::Streams;
+use std::collections::{HashMap, HashSet};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+/// Longest wait for an output whose reader is stalled.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The same if the output may be another program's.
+const UNRELATED_TIMEOUT: Duration = Duration::from_secs(1);
+/// Most descriptors of a process that are examined.
+const MAX_DESCRIPTORS: usize = 1024;
+
+/// The inodes that a process can write to.
+type Outputs = HashSet<u64>;
+
+pub(crate) struct OutputBarrier {
+    carrier: Weak<Carrier>,
+    streams: Weak<Streams>,
+    personality: Arc<OnceLock<Weak<Personality>>>,
+    /// By open file: the last thread that has locked it, and that thread's outputs if they are known.
+    lockers: Mutex<HashMap<u64, (u32, Option<Outputs>)>>,
+    /// By inode: the oldest incomplete flush.
+    pending: Mutex<HashMap<u64, Flush>>,
+}
+
+struct Flush {
+    started: Instant,
+    done: Receiver<()>,
+    /// It has exceeded [`TIMEOUT`], and a program has been told.
+    is_reported: bool,
+}
+
+/// `None` for an exiting process, one with too many descriptors, and a thread of this daemon.
+fn outputs_of(thread: u32) -> Option<Outputs> {
+    if thread == 0 || std::fs::exists(format!("/proc/self/task/{thread}")).unwrap_or(true) {
+        return None;
+    }
+    let entries = std::fs::read_dir(format!("/proc/{thread}/fdinfo")).ok()?;
+    let entries = Vec::from_iter(entries.filter_map(Result::ok).take(MAX_DESCRIPTORS + 1));
+    let writable = |entry: &std::fs::DirEntry| {
+        let info = std::fs::read_to_string(entry.path()).ok()?;
+        let (_, flags) = dvs_sys::task::parse_fdinfo(info.as_bytes())?;
+        let inode = info.lines().find_map(|line| line.strip_prefix("ino:")?.trim().parse().ok());
+        inode.filter(|_| flags.cast_signed() & libc::O_ACCMODE != libc::O_RDONLY)
+    };
+    let is_complete = (1..=MAX_DESCRIPTORS).contains(&entries.len());
+    is_complete.then(|| entries.iter().filter_map(writable).collect())
+}
+
+impl OutputBarrier {
+    pub(crate) fn new(
+        carrier: Weak<Carrier>,
+        streams: Weak<Streams>,
+        personality: Arc<OnceLock<Weak<Personality>>>,
+    ) -> OutputBarrier {
+        OutputBarrier {
+            carrier,
+            streams,
+            personality,
+            lockers: Mutex::default(),
+            pending: Mutex::default(),
+        }
+    }
+
+    fn borrowed_sockets(&self) -> Vec<u64> {
+        self.streams.upgrade().map(|it| it.borrowed_sockets()).unwrap_or_default()
+    }
+
+    pub(crate) fn note_locker(&self, thread: u32, handle: u64) {
+        if self.lockers.lock().unwrap().get(&handle).is_some_and(|(last, _)| *last == thread) {
+            return;
+        }
+        let is_relaying = self.carrier.upgrade().is_some_and(|it| it.counts().imported > 0);
+        if is_relaying || !self.borrowed_sockets().is_empty() {
+            let outputs = outputs_of(thread);
+            self.lockers.lock().unwrap().insert(handle, (thread, outputs));
+        }
+    }
+
+    pub(crate) fn before_unlock(&self, thread: u32, handle: u64) {
+        let mut inodes = self.borrowed_sockets();
+        inodes.extend(self.carrier.upgrade().iter().flat_map(|it| it.unflushed_outputs()));
+        if inodes.is_empty() {
+            return;
+        }
+        let recorded = self.lockers.lock().unwrap().get(&handle).and_then(|it| it.1.clone());
+        let outputs = [outputs_of(thread), recorded].into_iter().flatten().reduce(|a, b| &a | &b);
+        let Some(outputs) = outputs else {
+            self.flush(&inodes, |_| true, UNRELATED_TIMEOUT);
+            return;
+        };
+        if !self.flush(&inodes, |inode| outputs.contains(&inode), TIMEOUT) {
+            let cause = format!(
+                "output written under a lock was not read for {} s, and another node's can overtake it",
+                TIMEOUT.as_secs()
+            );
+            log::warn!("{cause}");
+            let personality = self.personality.get().and_then(Weak::upgrade);
+            personality.inspect(|it| it.report_failure(thread, Some(&cause), false));
+        }
+    }
+
+    pub(crate) fn before_release(&self, handle: u64) {
+        if self.lockers.lock().unwrap().contains_key(&handle) {
+            self.before_unlock(0, handle);
+            self.lockers.lock().unwrap().remove(&handle);
+        }
+    }
+
+    /// Waits for the shared connections that a program may have closed by exiting.
+    pub(crate) fn before_exit(&self) {
+        let Some(streams) = self.streams.upgrade() else { return };
+        if !self.flush(&streams.borrowed_sockets(), |inode| !streams.is_held(inode), TIMEOUT) {
+            log::warn!("an exit overtakes unread output to a passed connection");
+        }
+    }
+
+    /// Starts flushes, and waits for the awaited ones. False if one has timed out, once for each stall of a reader.
+    fn flush(&self, inodes: &[u64], is_awaited: impl Fn(u64) -> bool, timeout: Duration) -> bool {
+        let start = |inode| {
+            let (waiter, done) = channel();
+            self.streams.upgrade().inspect(|it| it.flush_output(inode, &waiter));
+            self.carrier.upgrade().inspect(|it| it.flush_output(inode, waiter));
+            done
+        };
+        let mut waits = Vec::new();
+        let mut pending = self.pending.lock().unwrap();
+        pending.retain(|_, it| it.done.try_recv() != Err(TryRecvError::Disconnected));
+        for &inode in inodes {
+            // Other programs' outputs are flushed too, so that the next unlock finds nothing to examine.
+            let new = || Flush { started: Instant::now(), done: start(inode), is_reported: false };
+            let oldest = pending.entry(inode).or_insert_with(new);
+            let may_skip =
+                oldest.is_reported || timeout < TIMEOUT && oldest.started.elapsed() > timeout;
+            if !may_skip && is_awaited(inode) {
+                waits.push((inode, start(inode)));
+            }
+        }
+        drop(pending);
+        let deadline = Instant::now() + timeout;
+        waits.retain(|(_, done)| {
+            let left = deadline.saturating_duration_since(Instant::now());
+            done.recv_timeout(left) == Err(RecvTimeoutError::Timeout)
+        });
+        for (inode, _) in waits.iter().filter(|_| timeout == TIMEOUT) {
+            self.pending.lock().unwrap().entry(*inode).and_modify(|it| it.is_reported = true);
+        }
+        waits.is_empty()
+    }
+}
