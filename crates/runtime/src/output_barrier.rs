@@ -85,19 +85,24 @@ impl OutputBarrier {
         }
     }
 
-    pub(crate) fn before_unlock(&self, thread: u32, handle: u64) {
+    /// Waits for a thread's outputs, and for those recorded with an open file. False on a timeout that is to be reported.
+    pub(crate) fn flush_process(&self, thread: u32, handle: Option<u64>) -> bool {
         let mut inodes = self.borrowed_sockets();
         inodes.extend(self.carrier.upgrade().iter().flat_map(|it| it.unflushed_outputs()));
         if inodes.is_empty() {
-            return;
+            return true;
         }
-        let recorded = self.lockers.lock().unwrap().get(&handle).and_then(|it| it.1.clone());
+        let recorded = handle.and_then(|it| self.lockers.lock().unwrap().get(&it)?.1.clone());
         let outputs = [outputs_of(thread), recorded].into_iter().flatten().reduce(|a, b| &a | &b);
         let Some(outputs) = outputs else {
             self.flush(&inodes, |_| true, UNRELATED_TIMEOUT);
-            return;
+            return true;
         };
-        if !self.flush(&inodes, |inode| outputs.contains(&inode), TIMEOUT) {
+        self.flush(&inodes, |inode| outputs.contains(&inode), TIMEOUT)
+    }
+
+    pub(crate) fn before_unlock(&self, thread: u32, handle: u64) {
+        if !self.flush_process(thread, Some(handle)) {
             let cause = format!(
                 "output written under a lock was not read for {} s, and another node's can overtake it",
                 TIMEOUT.as_secs()

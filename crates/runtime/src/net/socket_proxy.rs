@@ -232,6 +232,10 @@ impl Connections for Outward {
         self.barrier.before_exit();
     }
 
+    fn flush_output(&self, thread: u32) {
+        self.barrier.flush_process(thread, None);
+    }
+
     fn is_shared(&self, inode: u64) -> bool {
         self.streams.is_shared(inode)
     }

@@ -327,6 +327,9 @@ pub trait Connections: Send + Sync {
     /// sockets have ended with it.
     fn settle(&self);
 
+    /// Waits, for a bounded time, until a thread's relayed output has reached the real pipes and sockets.
+    fn flush_output(&self, _thread: u32) {}
+
     /// Whether the socket with this inode was passed to another node and may have holders on both.
     fn is_shared(&self, _inode: u64) -> bool {
         false

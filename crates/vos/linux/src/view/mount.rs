@@ -335,6 +335,8 @@ impl Server {
                 Ok(piece(node, &content, read))
             }
             Work::Write(object, data) if object.is_init_output() => loop {
+                // The caller's standard output can lead to the same pipe.
+                personality.connections.iter().for_each(|it| it.flush_output(header.pid));
                 match look(object, Question::Write(data.clone().into())) {
                     Ok(Seen::Numbers(count)) => {
                         return Ok(bytes(|body| body.size(count.first().copied().unwrap_or(0))));
