@@ -230,6 +230,19 @@ fn a_pool_worker_keeps_its_semaphores_queues_and_shared_values_over_moves() {
 }
 
 #[test]
+fn a_semaphore_orders_the_standard_output_of_a_moved_worker() {
+    needs_python!();
+    let cluster = Cluster::new("3");
+    let mut guest = Guest::start(&cluster, &[], "python3 turns.py");
+    guest.migrate("n2", &[]).good();
+    for _ in 0..20 {
+        guest.await_progress();
+    }
+    assert_eq!(guest.finish().good(), "ok\n");
+    cluster.end();
+}
+
+#[test]
 fn a_moved_writer_of_a_shared_pipe_gets_sigpipe() {
     needs_python!();
     let cluster = Cluster::new("3");

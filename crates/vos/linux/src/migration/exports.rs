@@ -91,6 +91,19 @@ fn await_output(file: &External) -> Result<()> {
     Ok(())
 }
 
+/// Whether a process can store to a mapped file, which processes on other nodes may map too.
+fn maps_shared_file(process: u32) -> bool {
+    let maps = dvs_sys::task::text(process, "maps").unwrap_or_default();
+    String::from_utf8_lossy(&maps).lines().any(|line| {
+        let mut fields = line.split_ascii_whitespace();
+        let is_file = |path: &str| {
+            path.starts_with('/')
+                && !["/dev/zero", "/SYSV", "/memfd:"].iter().any(|it| path.starts_with(it))
+        };
+        matches!(fields.nth(1), Some("rw-s" | "rwxs")) && fields.nth(3).is_some_and(is_file)
+    })
+}
+
 impl<'a> Exports<'a> {
     pub(super) fn new(personality: &'a Personality, route: Route, to: u16, user: u32) -> Self {
         let (listeners, ports, connections) = Default::default();
@@ -180,11 +193,13 @@ impl<'a> Exports<'a> {
         let inherited = |(number, External { fd, flags, position, path, .. })| {
             InheritedDescriptor { number, fd, flags: i32::cast_unsigned(flags), position, path }
         };
-        // Standard output and error must still look like pipes. Input that is sent ahead would reach two readers.
+        // Standard output and error stay pipes, unless a lock in shared memory may guard them. Input that is sent ahead
+        // would reach two readers.
+        let is_guarded = dvs_sys::task::descendants(vec![process]).any(maps_shared_file);
         let is_input = |it: &External| it.flags & libc::O_ACCMODE == libc::O_RDONLY;
-        let shared = files
-            .iter()
-            .filter(|(_, it)| it.is_shared && (it.number > libc::STDERR_FILENO || is_input(it)));
+        let shared = files.iter().filter(|(_, it)| {
+            it.is_shared && (it.number > libc::STDERR_FILENO || is_input(it) || is_guarded)
+        });
         let exporter =
             self.personality.carrier()?.exporter().with_named_sockets().with_shared_memory();
         let exporter = exporter.with_shared_pipes(shared.map(|(number, _)| *number).collect());

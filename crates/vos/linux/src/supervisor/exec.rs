@@ -319,7 +319,7 @@ impl Personality {
         let Some(carrier) = self.carry.carrier().filter(|_| shared == Shared::Semaphores) else {
             return self.carry.export(node, key, process, descriptors);
         };
-        let numbers = descriptors.iter().map(|it| it.number).filter(|it| *it > libc::STDERR_FILENO);
+        let numbers = descriptors.iter().map(|it| it.number).filter(|it| *it != libc::STDIN_FILENO);
         let exporter = carrier.exporter().with_shared_pipes(numbers.collect());
         exporter.export_of(node, key, process, descriptors)
     }
