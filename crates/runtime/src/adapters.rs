@@ -315,6 +315,10 @@ impl Hooks for TreeHooks {
         *self.user.get()?
     }
 
+    fn changing(&self, thread: u32) {
+        self.barrier.get().inspect(|barrier| barrier.before_change(thread));
+    }
+
     fn locking(&self, thread: u32, handle: u64) {
         self.barrier.get().inspect(|barrier| barrier.note_locker(thread, handle));
     }

@@ -1,20 +1,22 @@
-//! Orders relayed output before a lock's release, so that the next holder's output cannot overtake it.
+//! Orders relayed output before an unlock, a signal or a change of files, so that a reaction cannot overtake it.
 //!
-//! An unlock waits only for the outputs of its own process, because another program's reader may be stalled. The kernel
+//! Each waits only for the outputs of its own process, because another program's reader may be stalled. The kernel
 //! names no process for a lock that ends at an exit or a last close, so the outputs are recorded when a lock is taken.
 
 use dvs_carry::Carrier;
 use dvs_linux::Personality;
 use dvs_net::streams::Streams;
+use dvs_sys::task::TaskStatus;
 use std::collections::{HashMap, HashSet};
+use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 /// Longest wait for an output whose reader is stalled.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The same if the output may be another program's.
-const UNRELATED_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same if the output may be another program's, or if a long wait could stall its reader.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most descriptors of a process that are examined.
 const MAX_DESCRIPTORS: usize = 1024;
 
@@ -38,21 +40,31 @@ struct Flush {
     is_reported: bool,
 }
 
+fn is_program(thread: u32) -> bool {
+    thread != 0 && !std::fs::exists(format!("/proc/self/task/{thread}")).unwrap_or(true)
+}
+
+/// The inode of a descriptor that is open for writing, from its file in `/proc/PID/fdinfo`.
+fn writable_inode(fdinfo: impl AsRef<Path>) -> Option<u64> {
+    let info = std::fs::read_to_string(fdinfo).ok()?;
+    let (_, flags) = dvs_sys::task::parse_fdinfo(info.as_bytes())?;
+    let inode = info.lines().find_map(|line| line.strip_prefix("ino:")?.trim().parse().ok());
+    inode.filter(|_| flags.cast_signed() & libc::O_ACCMODE != libc::O_RDONLY)
+}
+
+fn standard_outputs_of(thread: u32) -> impl Iterator<Item = u64> {
+    (1..=2).filter_map(move |number| writable_inode(format!("/proc/{thread}/fdinfo/{number}")))
+}
+
 /// `None` for an exiting process, one with too many descriptors, and a thread of this daemon.
 fn outputs_of(thread: u32) -> Option<Outputs> {
-    if thread == 0 || std::fs::exists(format!("/proc/self/task/{thread}")).unwrap_or(true) {
+    if !is_program(thread) {
         return None;
     }
     let entries = std::fs::read_dir(format!("/proc/{thread}/fdinfo")).ok()?;
     let entries = Vec::from_iter(entries.filter_map(Result::ok).take(MAX_DESCRIPTORS + 1));
-    let writable = |entry: &std::fs::DirEntry| {
-        let info = std::fs::read_to_string(entry.path()).ok()?;
-        let (_, flags) = dvs_sys::task::parse_fdinfo(info.as_bytes())?;
-        let inode = info.lines().find_map(|line| line.strip_prefix("ino:")?.trim().parse().ok());
-        inode.filter(|_| flags.cast_signed() & libc::O_ACCMODE != libc::O_RDONLY)
-    };
     let is_complete = (1..=MAX_DESCRIPTORS).contains(&entries.len());
-    is_complete.then(|| entries.iter().filter_map(writable).collect())
+    is_complete.then(|| entries.iter().filter_map(|entry| writable_inode(entry.path())).collect())
 }
 
 impl OutputBarrier {
@@ -74,6 +86,22 @@ impl OutputBarrier {
         self.streams.upgrade().map(|it| it.borrowed_sockets()).unwrap_or_default()
     }
 
+    /// The relayed sockets. Only a flush shows whether one has unwritten output.
+    fn sockets(&self) -> Vec<u64> {
+        let mut inodes = self.borrowed_sockets();
+        inodes.extend(self.carrier.upgrade().iter().flat_map(|it| it.stand_in_sockets()));
+        inodes
+    }
+
+    /// The pipes and terminals with unwritten output.
+    fn unflushed_streams(&self) -> Vec<u64> {
+        self.carrier.upgrade().map(|it| it.unflushed_outputs()).unwrap_or_default()
+    }
+
+    pub(crate) fn unflushed(&self) -> Vec<u64> {
+        [self.sockets(), self.unflushed_streams()].concat()
+    }
+
     pub(crate) fn note_locker(&self, thread: u32, handle: u64) {
         if self.lockers.lock().unwrap().get(&handle).is_some_and(|(last, _)| *last == thread) {
             return;
@@ -87,15 +115,14 @@ impl OutputBarrier {
 
     /// Waits for a thread's outputs, and for those recorded with an open file. False on a timeout that is to be reported.
     pub(crate) fn flush_process(&self, thread: u32, handle: Option<u64>) -> bool {
-        let mut inodes = self.borrowed_sockets();
-        inodes.extend(self.carrier.upgrade().iter().flat_map(|it| it.unflushed_outputs()));
+        let inodes = self.unflushed();
         if inodes.is_empty() {
             return true;
         }
         let recorded = handle.and_then(|it| self.lockers.lock().unwrap().get(&it)?.1.clone());
         let outputs = [outputs_of(thread), recorded].into_iter().flatten().reduce(|a, b| &a | &b);
         let Some(outputs) = outputs else {
-            self.flush(&inodes, |_| true, UNRELATED_TIMEOUT);
+            self.flush(&inodes, |_| true, SHORT_TIMEOUT);
             return true;
         };
         self.flush(&inodes, |inode| outputs.contains(&inode), TIMEOUT)
@@ -111,6 +138,33 @@ impl OutputBarrier {
             let personality = self.personality.get().and_then(Weak::upgrade);
             personality.inspect(|it| it.report_failure(thread, Some(&cause), false));
         }
+    }
+
+    /// The wait is short because the signal may be meant for a writer or reader that is stalled.
+    pub(crate) fn before_signal(&self, thread: u32) {
+        let inodes = self.unflushed();
+        if !inodes.is_empty() {
+            let outputs = outputs_of(thread);
+            self.flush(
+                &inodes,
+                |inode| outputs.iter().all(|it| it.contains(&inode)),
+                SHORT_TIMEOUT,
+            );
+        }
+    }
+
+    /// Waits for the standard output and error of a thread and of its parent, which may be a script that has started it
+    /// for this change. Changes are too frequent to examine all descriptors.
+    pub(crate) fn before_change(&self, thread: u32) {
+        let (mut sockets, streams) = (self.sockets(), self.unflushed_streams());
+        if sockets.is_empty() && streams.is_empty() || !is_program(thread) {
+            return;
+        }
+        let parent = TaskStatus::read(thread).map(|status| status.parent);
+        let threads = parent.into_iter().chain([thread]);
+        let outputs = Outputs::from_iter(threads.flat_map(standard_outputs_of));
+        sockets.retain(|inode| outputs.contains(inode));
+        self.flush(&[sockets, streams].concat(), |inode| outputs.contains(&inode), SHORT_TIMEOUT);
     }
 
     pub(crate) fn before_release(&self, handle: u64) {

@@ -332,10 +332,9 @@ impl Part {
             carrier: Arc::downgrade(&carrier),
         };
         let shares_sockets = description.extensions.level >= Level::SHARED_INIT;
-        let barrier =
-            Arc::new(OutputBarrier::new(Arc::downgrade(&carrier), relayed, Arc::clone(&later)));
         if shares_sockets {
-            let _ = hooks.barrier.set(Arc::clone(&barrier));
+            let barrier = OutputBarrier::new(Arc::downgrade(&carrier), relayed, Arc::clone(&later));
+            let _ = hooks.barrier.set(Arc::new(barrier));
         }
         if let (Some(part), Some(doors)) = (&streams, doors) {
             if shares_sockets {
@@ -361,7 +360,7 @@ impl Part {
             peers: &linux_directory,
             network: network.as_ref(),
             streams: streams.as_ref(),
-            barrier: &barrier,
+            barrier: hooks.barrier.get(),
             lasting: site.lasting.as_ref().map(|site| &*site.lasting),
         })?;
         let _ = later.set(Arc::downgrade(&personality));

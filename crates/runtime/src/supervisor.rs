@@ -37,7 +37,7 @@ pub(super) struct Services<'a> {
     pub(super) peers: &'a Arc<Directory>,
     pub(super) network: Option<&'a NetPart>,
     pub(super) streams: Option<&'a StreamPart>,
-    pub(super) barrier: &'a Arc<OutputBarrier>,
+    pub(super) barrier: Option<&'a Arc<OutputBarrier>>,
     /// Takeover state, if the container outlives its daemon.
     pub(super) lasting: Option<&'a Lasting>,
 }
@@ -95,7 +95,7 @@ fn parts(services: &Services<'_>, listener: OwnedFd) -> Parts {
         connections: streams.map(|part| {
             Arc::new(Outward {
                 streams: Arc::clone(&part.streams),
-                barrier: Arc::clone(services.barrier),
+                barrier: services.barrier.cloned(),
                 directory: Arc::clone(&part.directory),
                 launcher: container.launcher.clone(),
                 uids: id_map(&spec.users),

@@ -152,7 +152,8 @@ pub(crate) fn seen(owner: &Owner) -> SocketOwner {
 
 /// Connects unix sockets of this node's programs to those of others.
 pub(crate) struct Outward {
-    pub(crate) barrier: Arc<OutputBarrier>,
+    /// `None` if some node cannot flush.
+    pub(crate) barrier: Option<Arc<OutputBarrier>>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) directory: Arc<Directory>,
     pub(crate) launcher: Launcher,
@@ -229,11 +230,25 @@ impl Connections for Outward {
 
     fn settle(&self) {
         self.datagrams.settle();
-        self.barrier.before_exit();
+        self.barrier.iter().for_each(|it| it.before_exit());
     }
 
     fn flush_output(&self, thread: u32) {
-        self.barrier.flush_process(thread, None);
+        if let Some(barrier) = &self.barrier {
+            barrier.flush_process(thread, None);
+        }
+    }
+
+    fn has_unflushed_output(&self) -> bool {
+        self.barrier.as_ref().is_some_and(|it| !it.unflushed().is_empty())
+    }
+
+    fn flush_before_signal(&self, thread: u32) {
+        self.barrier.iter().for_each(|it| it.before_signal(thread));
+    }
+
+    fn flush_before_placement(&self, thread: u32) {
+        self.barrier.iter().for_each(|it| it.before_change(thread));
     }
 
     fn is_shared(&self, inode: u64) -> bool {

@@ -203,15 +203,17 @@ impl Carrier {
         Some(done)
     }
 
-    /// The inodes of the stand-ins whose output may not have reached the real pipe, socket or terminal.
+    /// The inodes of the stand-ins whose output may not have reached the real pipe or terminal.
     #[must_use]
     pub fn unflushed_outputs(&self) -> Vec<u64> {
         let streams = self.engine.locked(|state, _| state.unflushed());
-        streams
-            .into_iter()
-            .map(|(_, inode)| inode)
-            .chain(self.engine.sockets.stand_in_inodes())
-            .collect()
+        streams.into_iter().map(|(_, inode)| inode).collect()
+    }
+
+    /// The inodes of all stand-ins for inherited sockets.
+    #[must_use]
+    pub fn stand_in_sockets(&self) -> Vec<u64> {
+        self.engine.sockets.stand_in_inodes()
     }
 
     /// Drops `waiter` once all that was written to the stand-in with this inode has reached the real object. All nodes

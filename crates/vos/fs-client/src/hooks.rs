@@ -158,6 +158,11 @@ pub trait Hooks: Send + Sync {
         0
     }
 
+    /// A thread is about to change a name, open a file for writing or write to a proxied stream. May wait for a second.
+    fn changing(&self, thread: u32) {
+        let _ = thread;
+    }
+
     /// A thread asks for a lock through the open file `handle`.
     fn locking(&self, thread: u32, handle: u64) {
         let _ = (thread, handle);

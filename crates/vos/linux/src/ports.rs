@@ -330,6 +330,17 @@ pub trait Connections: Send + Sync {
     /// Waits, for a bounded time, until a thread's relayed output has reached the real pipes and sockets.
     fn flush_output(&self, _thread: u32) {}
 
+    /// Whether any program on this node may have relayed output that is not yet written. Does not wait.
+    fn has_unflushed_output(&self) -> bool {
+        false
+    }
+
+    /// Waits up to a second for the relayed output of a thread that is about to send a signal.
+    fn flush_before_signal(&self, _thread: u32) {}
+
+    /// Waits up to a second for the standard output and error of a thread that is about to be placed, and of its parent.
+    fn flush_before_placement(&self, _thread: u32) {}
+
     /// Whether the socket with this inode was passed to another node and may have holders on both.
     fn is_shared(&self, _inode: u64) -> bool {
         false

@@ -107,6 +107,7 @@ impl Session {
                 session.hooks.fifo_unreachable(&opening);
                 return Err(libc::EXDEV);
             }
+            session.hooks.changing(thread);
             if let Some(stream) = session.hooks.fifo_opening(&attributes, &opening)? {
                 let loan = Loan { fifo: attributes.inode, opening, stream, node: None };
                 return Err(if session.offer(thread, loan) { libc::ESTALE } else { libc::ENFILE });

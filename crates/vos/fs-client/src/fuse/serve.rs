@@ -359,7 +359,10 @@ impl Session {
         let h = &header;
         let Some(operation) = request.operation else { return Err(libc::EIO) };
         let watched = self.client.watching.elsewhere.load(Ordering::Relaxed);
-        let changing = super::repeating::changes(&operation).then(|| Changing::begin(&self.client));
+        let changing = super::repeating::changes(&operation).then(|| {
+            self.hooks.changing(h.pid);
+            Changing::begin(&self.client)
+        });
         if watched && changing.is_some() {
             self.client.watching.closings.settle();
         }

@@ -57,6 +57,7 @@ impl Session {
     ) -> Served {
         let (data, wait) = (data.to_vec(), flags & libc::O_NONBLOCK.cast_unsigned() == 0);
         let (session, thread) = (Arc::clone(self), h.pid);
+        self.hooks.changing(thread);
         self.on_description(device, h, file, wait, move |file, call, wait| {
             let sent = file.description.send(call, &data, wait);
             if sent == Err(libc::EPIPE) {

@@ -180,7 +180,10 @@ impl Personality {
             self.home_event(event);
         };
         self.files.settle();
-        self.connections.iter().for_each(|connections| connections.tell_ends());
+        if let Some(connections) = &self.connections {
+            connections.tell_ends();
+            connections.flush_before_placement(call.pid);
+        }
         let Some(exec) = ExecArguments::of(call) else { return };
         let (pid, empty_string) = (image.pid, image.empty_string);
         let caller = Caller { pid, thread: call.pid, call: call.id, exec, empty_string };

@@ -159,7 +159,7 @@ impl Personality {
             };
             match received {
                 Ok(Received::Call(call)) => {
-                    let answered = self.answer_at_once(&call);
+                    let answered = !self.may_overtake_output(&call) && self.answer_at_once(&call);
                     if let Some(calls) = &self.lasting {
                         calls.lock().unwrap().leave_seat(call.id, answered);
                     }
@@ -220,7 +220,27 @@ impl Personality {
         true
     }
 
+    /// Whether a call sends a signal while output of this node is still being relayed.
+    fn may_overtake_output(&self, call: &Notification) -> bool {
+        self.sends_signal(call) && self.connections.iter().any(|it| it.has_unflushed_output())
+    }
+
+    /// A ghost's signals do not count, because its program's node has flushed the output.
+    fn sends_signal(&self, call: &Notification) -> bool {
+        let calls = [libc::SYS_kill, libc::SYS_rt_sigqueueinfo, libc::SYS_pidfd_send_signal];
+        calls.contains(&call.number.into())
+            && call.arguments[1] as i32 != 0
+            && call.arguments[5] != self.injection_cookie()
+            && self.ghosts.lock().unwrap().pid_of(call.pid).is_none()
+    }
+
     fn carry_through_call(self: &Arc<Self>, call: &Notification) {
+        if self.sends_signal(call) {
+            self.connections.iter().for_each(|it| it.flush_before_signal(call.pid));
+            if self.answer_at_once(call) {
+                return;
+            }
+        }
         match i64::from(call.number) {
             libc::SYS_execve | libc::SYS_execveat => self.exec(call),
             libc::SYS_kill
