@@ -20,6 +20,7 @@ pub mod home;
 mod limits;
 mod load;
 pub mod member;
+mod message_gate;
 pub mod messages;
 pub mod net;
 mod output_barrier;

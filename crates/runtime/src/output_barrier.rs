@@ -10,7 +10,7 @@ use dvs_sys::task::TaskStatus;
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 /// Longest wait for an output whose reader is stalled.
@@ -167,6 +167,24 @@ impl OutputBarrier {
         self.flush(&[sockets, streams].concat(), |inode| outputs.contains(&inode), SHORT_TIMEOUT);
     }
 
+    /// Whether socket traffic has to wait for a pipe or terminal whose flush has not exceeded the timeout. Never with
+    /// shared connections, whose reports of reads must not fall behind other messages.
+    pub(crate) fn delays_messages(&self, timeout: impl FnOnce() -> Duration) -> bool {
+        let inodes = self.unflushed_streams();
+        if inodes.is_empty() || self.streams.upgrade().is_some_and(|it| it.has_shared_connections())
+        {
+            return false;
+        }
+        let (timeout, pending) = (timeout(), self.pending_flushes());
+        inodes
+            .iter()
+            .any(|inode| pending.get(inode).is_none_or(|it| it.started.elapsed() <= timeout))
+    }
+
+    pub(crate) fn before_messages(&self, timeout: Duration) {
+        self.flush(&self.unflushed_streams(), |_| true, timeout);
+    }
+
     pub(crate) fn before_release(&self, handle: u64) {
         if self.lockers.lock().unwrap().contains_key(&handle) {
             self.before_unlock(0, handle);
@@ -182,28 +200,38 @@ impl OutputBarrier {
         }
     }
 
-    /// Starts flushes, and waits for the awaited ones. False if one has timed out, once for each stall of a reader.
-    fn flush(&self, inodes: &[u64], is_awaited: impl Fn(u64) -> bool, timeout: Duration) -> bool {
-        let start = |inode| {
-            let (waiter, done) = channel();
-            self.streams.upgrade().inspect(|it| it.flush_output(inode, &waiter));
-            self.carrier.upgrade().inspect(|it| it.flush_output(inode, waiter));
-            done
-        };
-        let mut waits = Vec::new();
+    fn pending_flushes(&self) -> MutexGuard<'_, HashMap<u64, Flush>> {
         let mut pending = self.pending.lock().unwrap();
         pending.retain(|_, it| it.done.try_recv() != Err(TryRecvError::Disconnected));
+        pending
+    }
+
+    /// Starts flushes, and waits for the awaited ones. False if one has timed out, once for each stall of a reader.
+    fn flush(&self, inodes: &[u64], is_awaited: impl Fn(u64) -> bool, timeout: Duration) -> bool {
+        let mut waits = Vec::new();
+        // Starting a flush sends messages, which may consult `pending`. So it follows the release of that lock.
+        let mut starts = Vec::new();
+        let mut add = |inode| {
+            let (waiter, done) = channel();
+            starts.push((inode, waiter));
+            done
+        };
+        let mut pending = self.pending_flushes();
         for &inode in inodes {
             // Other programs' outputs are flushed too, so that the next unlock finds nothing to examine.
-            let new = || Flush { started: Instant::now(), done: start(inode), is_reported: false };
+            let new = || Flush { started: Instant::now(), done: add(inode), is_reported: false };
             let oldest = pending.entry(inode).or_insert_with(new);
             let may_skip =
                 oldest.is_reported || timeout < TIMEOUT && oldest.started.elapsed() > timeout;
             if !may_skip && is_awaited(inode) {
-                waits.push((inode, start(inode)));
+                waits.push((inode, add(inode)));
             }
         }
         drop(pending);
+        for (inode, waiter) in starts {
+            self.streams.upgrade().inspect(|it| it.flush_output(inode, &waiter));
+            self.carrier.upgrade().inspect(|it| it.flush_output(inode, waiter));
+        }
         let deadline = Instant::now() + timeout;
         waits.retain(|(_, done)| {
             let left = deadline.saturating_duration_since(Instant::now());

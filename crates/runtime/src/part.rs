@@ -24,6 +24,7 @@ use crate::fs::server::FileService;
 use crate::limits::share::Share;
 use crate::load::external::Rivals;
 use crate::load::{LoadMeter, Subject};
+use crate::message_gate::MessageGate;
 use crate::messages::{Description, PartAddresses, PartStatistics};
 use crate::net::datagrams::{DatagramPart, PartGround};
 use crate::net::endpoints::{NetPart, NetService, open_tunnel, sockets_of};
@@ -252,13 +253,14 @@ impl Part {
         if let Some(socket) = attach {
             site.programs.admit(socket).map_err(|error| failed("its /dev/dvk", &error))?;
         }
+        let gate = MessageGate::new();
         let tunnel = open_tunnel(description, *node, &mut container);
         let network = match (&spec.network, container.network.take(), description.net_server) {
             (Network::Dc(network), Some(handles), Some(server)) => {
                 let part = NetPart::start(
                     (network.clone(), description.founders_to_meet().cloned()),
                     handles,
-                    bind("net")?,
+                    (bind("net")?, &gate),
                     (server, site.net_service.clone()),
                     sockets_of(container.launcher.clone(), description.is_replica),
                     description.hostname.clone(),
@@ -278,6 +280,7 @@ impl Part {
         let passing = Arc::new(passing);
         let (streams, doors) = if description.spans_nodes() {
             let doors = PartDoors {
+                gate: Arc::clone(&gate),
                 launcher: container.launcher.clone(),
                 member: sockets,
                 uids: ids.clone(),
@@ -334,7 +337,7 @@ impl Part {
         let shares_sockets = description.extensions.level >= Level::SHARED_INIT;
         if shares_sockets {
             let barrier = OutputBarrier::new(Arc::downgrade(&carrier), relayed, Arc::clone(&later));
-            let _ = hooks.barrier.set(Arc::new(barrier));
+            let _ = gate.barrier.set(Arc::clone(hooks.barrier.get_or_init(|| Arc::new(barrier))));
         }
         if let (Some(part), Some(doors)) = (&streams, doors) {
             if shares_sockets {
@@ -360,7 +363,7 @@ impl Part {
             peers: &linux_directory,
             network: network.as_ref(),
             streams: streams.as_ref(),
-            barrier: hooks.barrier.get(),
+            gate: &gate,
             lasting: site.lasting.as_ref().map(|site| &*site.lasting),
         })?;
         let _ = later.set(Arc::downgrade(&personality));

@@ -5,8 +5,10 @@
 //! poster keeps what is too much and sends it from a thread, which starts with the first such message
 //! and ends when there is none left. Each destination has its own, so that a slow one delays no other.
 
+use crate::message_gate::MessageGate;
 use dvs_dvk::{Address, CallError, Endpoint, Lane};
 use std::collections::{HashMap, VecDeque};
+use std::sync::mpsc::Sender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ const OVERHEAD: usize = 64;
 pub(crate) struct Poster {
     endpoint: Endpoint,
     lane: Lane,
+    gate: Option<Arc<MessageGate>>,
     state: Mutex<State>,
     /// A thread has ended.
     idle: Condvar,
@@ -41,6 +44,8 @@ struct Waiting {
     body: Vec<u8>,
     /// See [`Poster::when_sent`].
     then: Vec<Box<dyn FnOnce() + Send>>,
+    /// It has to wait for the gate.
+    is_gated: bool,
 }
 
 #[derive(Default)]
@@ -49,6 +54,8 @@ struct Queue {
     bytes: usize,
     /// A thread sends what waits.
     sending: bool,
+    /// The gate has delayed one of its messages.
+    is_delayed: bool,
 }
 
 /// While this lives nothing is sent, and what is posted waits: for an endpoint that may move.
@@ -56,7 +63,43 @@ pub(crate) struct Hold(Arc<Poster>);
 
 impl Poster {
     pub(crate) fn new(endpoint: Endpoint, lane: Lane) -> Arc<Self> {
-        Arc::new(Poster { endpoint, lane, state: Mutex::default(), idle: Condvar::new() })
+        Poster::with_gate(endpoint, lane, None)
+    }
+
+    pub(crate) fn with_gate(
+        endpoint: Endpoint,
+        lane: Lane,
+        gate: Option<Arc<MessageGate>>,
+    ) -> Arc<Self> {
+        Arc::new(Poster { endpoint, lane, gate, state: Mutex::default(), idle: Condvar::new() })
+    }
+
+    fn is_gated(&self) -> bool {
+        self.gate.as_ref().is_some_and(|gate| gate.is_closed())
+    }
+
+    /// Whether a message may go straight to the endpoint, without passing the gate or overtaking others.
+    pub(crate) fn can_bypass(&self, to: &Address) -> bool {
+        !self.is_gated() && !self.state().queues.contains_key(to)
+    }
+
+    /// Blocks while the gate is closed, for a caller that uses the endpoint itself.
+    pub(crate) fn pass_gate(&self) {
+        self.gate.iter().filter(|gate| gate.is_closed()).for_each(|gate| gate.wait());
+    }
+
+    pub(crate) fn has_delayed_messages(&self) -> bool {
+        self.state().queues.values().any(|queue| queue.is_delayed)
+    }
+
+    /// Holds clones of `waiter` until the messages that the gate has delayed so far are sent.
+    pub(crate) fn hold_until_sent(&self, waiter: &Sender<()>) {
+        let mut state = self.state();
+        let delayed = state.queues.values_mut().filter(|queue| queue.is_delayed);
+        for last in delayed.filter_map(|queue| queue.waiting.back_mut()) {
+            let waiter = waiter.clone();
+            last.then.push(Box::new(move || drop(waiter)));
+        }
     }
 
     /// The endpoint that it posts from.
@@ -99,9 +142,10 @@ impl Poster {
         to: &Address,
         mut body: Vec<u8>,
     ) -> Result<(), CallError> {
+        let is_gated = self.is_gated();
         let mut state = self.state();
         let held = state.held;
-        if !held && !state.queues.contains_key(to) {
+        if !held && !is_gated && !state.queues.contains_key(to) {
             // The lock is held, so that nobody overtakes.
             match self.endpoint.try_post_on(self.lane, to, body) {
                 Ok(()) => return Ok(()),
@@ -117,7 +161,8 @@ impl Poster {
             return Err(CallError::Busy { address: *to });
         }
         queue.bytes += body.len() + OVERHEAD;
-        queue.waiting.push_back(Waiting { body, then: Vec::new() });
+        queue.is_delayed |= is_gated;
+        queue.waiting.push_back(Waiting { body, then: Vec::new(), is_gated });
         Ok(())
     }
 
@@ -151,7 +196,7 @@ impl Poster {
     }
 
     fn send_waiting(&self, to: Address) {
-        while let Some(Waiting { body, then }) = self.next(to) {
+        while let Some(Waiting { body, then, .. }) = self.next(to) {
             // A deadline would leave a gap. It is the links that give up a silent node.
             if let Err(error) = self.endpoint.post_within(self.lane, &to, body, Duration::MAX) {
                 // The node is gone, which everybody concerned hears from the links.
@@ -167,6 +212,14 @@ impl Poster {
     /// `None` ends the thread that asks.
     fn next(&self, to: Address) -> Option<Waiting> {
         let mut state = self.state();
+        let waiting = &mut state.queues.get_mut(&to)?.waiting;
+        if waiting.front().is_some_and(|first| first.is_gated) {
+            // One wait serves all messages that were posted before it.
+            waiting.iter_mut().for_each(|it| it.is_gated = false);
+            drop(state);
+            self.gate.iter().for_each(|gate| gate.wait());
+            state = self.state();
+        }
         let held = state.held;
         let queue = state.queues.get_mut(&to)?;
         if queue.waiting.is_empty() {

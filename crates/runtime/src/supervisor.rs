@@ -1,8 +1,8 @@
 //! Connects the supervisor, which launches programs and answers their trapped system calls, to a node's services.
 
+use crate::message_gate::MessageGate;
 use crate::net::endpoints::NetPart;
 use crate::net::socket_proxy::{Outward, StreamPart};
-use crate::output_barrier::OutputBarrier;
 use crate::sandbox::id_map;
 use crate::takeover::Lasting;
 use crate::transport::{Directory, LinuxLinks};
@@ -37,7 +37,7 @@ pub(super) struct Services<'a> {
     pub(super) peers: &'a Arc<Directory>,
     pub(super) network: Option<&'a NetPart>,
     pub(super) streams: Option<&'a StreamPart>,
-    pub(super) barrier: Option<&'a Arc<OutputBarrier>>,
+    pub(super) gate: &'a Arc<MessageGate>,
     /// Takeover state, if the container outlives its daemon.
     pub(super) lasting: Option<&'a Lasting>,
 }
@@ -95,7 +95,7 @@ fn parts(services: &Services<'_>, listener: OwnedFd) -> Parts {
         connections: streams.map(|part| {
             Arc::new(Outward {
                 streams: Arc::clone(&part.streams),
-                barrier: services.barrier.cloned(),
+                gate: Arc::clone(services.gate),
                 directory: Arc::clone(&part.directory),
                 launcher: container.launcher.clone(),
                 uids: id_map(&spec.users),

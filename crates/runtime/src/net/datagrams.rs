@@ -2,13 +2,12 @@
 //! of a container of several.
 
 use super::socket_proxy::{Links, PartDoors};
-use crate::send_queue::Poster;
 use crate::transport::Directory;
 use dvs_api::error::reason;
 use dvs_carry::IdMap;
 use dvs_container::Launcher;
 use dvs_container::launch::{Bytes, SocketOwner, SocketRequest};
-use dvs_dvk::{Address, Endpoint, Lane};
+use dvs_dvk::{Address, Endpoint};
 use dvs_fs::messages::InodeId;
 use dvs_fs_client::{Client, SocketFile};
 use dvs_net::datagrams::messages::{File, Name, Place, Who};
@@ -136,7 +135,7 @@ impl DatagramPart {
     ) -> Result<DatagramPart, String> {
         let ground = Arc::new(ground);
         let links = Links {
-            poster: Poster::new(endpoint.clone(), Lane::Bulk),
+            poster: doors.gate.poster(endpoint.clone()),
             directory: Arc::clone(&ground.directory),
         };
         let first = fresh_number(13) >> 1;

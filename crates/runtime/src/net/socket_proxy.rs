@@ -4,13 +4,14 @@
 
 use super::datagrams::DatagramPart;
 use super::fd_passing::Passing;
+use crate::message_gate::MessageGate;
 use crate::output_barrier::OutputBarrier;
 use crate::send_queue::Poster;
 use crate::transport::Directory;
 use dvs_carry::IdMap;
 use dvs_container::Launcher;
 use dvs_container::launch::{Bytes, SocketOwner, SocketRequest};
-use dvs_dvk::{Address, Endpoint, Lane, MessageKind};
+use dvs_dvk::{Address, Endpoint, MessageKind};
 use dvs_linux::Personality;
 use dvs_linux::ports::{Connecting, Connections};
 use dvs_net::datagrams::Datagrams;
@@ -39,6 +40,7 @@ pub(super) struct Links {
 impl StreamTransport for Links {
     fn ask(&self, node: u16, request: Vec<u8>) -> Result<Vec<u8>, Unreachable> {
         let address = self.directory.of(node).ok_or(Unreachable)?;
+        self.poster.pass_gate();
         self.poster.endpoint().call(&address, request, PATIENCE).map_err(|error| {
             log::debug!("asking node {node} for a connection: {error}");
             Unreachable
@@ -56,6 +58,7 @@ impl StreamTransport for Links {
 
 /// Connects to programs of this node for those of others.
 pub(crate) struct PartDoors {
+    pub(crate) gate: Arc<MessageGate>,
     pub(crate) launcher: Launcher,
     pub(crate) member: Option<Weak<Member>>,
     pub(crate) uids: IdMap,
@@ -152,8 +155,7 @@ pub(crate) fn seen(owner: &Owner) -> SocketOwner {
 
 /// Connects unix sockets of this node's programs to those of others.
 pub(crate) struct Outward {
-    /// `None` if some node cannot flush.
-    pub(crate) barrier: Option<Arc<OutputBarrier>>,
+    pub(crate) gate: Arc<MessageGate>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) directory: Arc<Directory>,
     pub(crate) launcher: Launcher,
@@ -162,6 +164,13 @@ pub(crate) struct Outward {
     pub(crate) datagrams: Arc<Datagrams>,
     /// The network namespace is not the container's own, nor are the names in it.
     pub(crate) shares_network: bool,
+}
+
+impl Outward {
+    /// `None` if some node cannot flush.
+    fn barrier(&self) -> Option<&Arc<OutputBarrier>> {
+        self.gate.barrier.get()
+    }
 }
 
 impl Connections for Outward {
@@ -225,30 +234,33 @@ impl Connections for Outward {
 
     fn is_unsettled(&self) -> bool {
         self.streams.synchronize();
-        self.datagrams.is_unsettled() || !self.streams.borrowed_sockets().is_empty()
+        self.datagrams.is_unsettled()
+            || !self.streams.borrowed_sockets().is_empty()
+            || self.gate.has_delayed_messages()
     }
 
     fn settle(&self) {
         self.datagrams.settle();
-        self.barrier.iter().for_each(|it| it.before_exit());
+        self.gate.before_exit();
+        self.barrier().inspect(|it| it.before_exit());
     }
 
     fn flush_output(&self, thread: u32) {
-        if let Some(barrier) = &self.barrier {
+        if let Some(barrier) = self.barrier() {
             barrier.flush_process(thread, None);
         }
     }
 
     fn has_unflushed_output(&self) -> bool {
-        self.barrier.as_ref().is_some_and(|it| !it.unflushed().is_empty())
+        self.barrier().is_some_and(|it| !it.unflushed().is_empty())
     }
 
     fn flush_before_signal(&self, thread: u32) {
-        self.barrier.iter().for_each(|it| it.before_signal(thread));
+        self.barrier().inspect(|it| it.before_signal(thread));
     }
 
     fn flush_before_placement(&self, thread: u32) {
-        self.barrier.iter().for_each(|it| it.before_change(thread));
+        self.barrier().inspect(|it| it.before_change(thread));
     }
 
     fn is_shared(&self, inode: u64) -> bool {
@@ -285,7 +297,7 @@ impl StreamPart {
     ) -> Result<StreamPart, String> {
         let directory = Arc::new(Directory::default());
         let links = Arc::new(Links {
-            poster: Poster::new(endpoint.clone(), Lane::Bulk),
+            poster: doors.gate.poster(endpoint.clone()),
             directory: Arc::clone(&directory),
         });
         let member = doors.member.clone();

@@ -206,8 +206,7 @@ impl Carrier {
     /// The inodes of the stand-ins whose output may not have reached the real pipe or terminal.
     #[must_use]
     pub fn unflushed_outputs(&self) -> Vec<u64> {
-        let streams = self.engine.locked(|state, _| state.unflushed());
-        streams.into_iter().map(|(_, inode)| inode).collect()
+        self.engine.unflushed_inodes()
     }
 
     /// The inodes of all stand-ins for inherited sockets.

@@ -8,6 +8,7 @@
 //! A server that panics may have left its tables half changed. It is replaced by a new one, with which the members
 //! register.
 
+use crate::message_gate::MessageGate;
 use crate::messages::Description;
 use crate::send_queue::Poster;
 use crate::transport::Directory;
@@ -205,6 +206,8 @@ struct Links {
     endpoint: Endpoint,
     /// Keeps what is told in order with what is asked.
     poster: Arc<Poster>,
+    /// Frames that wait for the node's output.
+    delayed: Arc<Poster>,
     server: Address,
     directory: Arc<Directory>,
 }
@@ -248,6 +251,9 @@ impl Transport for Links {
 
     fn send(&self, node: u16, frames: Vec<u8>) -> Result<(), SendError> {
         let address = self.directory.of(node).ok_or(SendError::Gone)?;
+        if !self.delayed.can_bypass(&address) {
+            return self.delayed.offer(&address, frames).map_err(|_| SendError::Gone);
+        }
         self.endpoint.try_post_on(Lane::Bulk, &address, frames).map_err(|(error, frames)| {
             match error {
                 CallError::Busy { .. } => SendError::Full(frames),
@@ -258,6 +264,9 @@ impl Transport for Links {
 
     fn send_within(&self, node: u16, frames: Vec<u8>, limit: Duration) -> Result<(), SendError> {
         let address = self.directory.of(node).ok_or(SendError::Gone)?;
+        if !self.delayed.can_bypass(&address) {
+            return self.delayed.offer(&address, frames).map_err(|_| SendError::Gone);
+        }
         self.endpoint.post_within(Lane::Bulk, &address, frames, limit).map_err(|_| SendError::Gone)
     }
 }
@@ -277,7 +286,7 @@ impl NetPart {
     pub(crate) fn start(
         (network, founders): (DcNetwork, Option<Vec<u16>>),
         handles: NetworkHandles,
-        endpoint: Endpoint,
+        (endpoint, gate): (Endpoint, &Arc<MessageGate>),
         (server, service): (Address, Option<Arc<NetService>>),
         sockets: MakeSocket,
         host_name: String,
@@ -286,6 +295,7 @@ impl NetPart {
         let links = Links {
             service,
             poster: Poster::new(endpoint.clone(), Lane::Small),
+            delayed: gate.poster(endpoint.clone()),
             endpoint: endpoint.clone(),
             server,
             directory: Arc::clone(&directory),

@@ -47,7 +47,7 @@ impl Linked {
             let part = NetPart::start(
                 (network, None),
                 handles.unwrap(),
-                endpoint,
+                (endpoint, &MessageGate::new()),
                 server,
                 sockets,
                 "test".into(),

@@ -223,6 +223,16 @@ impl State {
         }
     }
 
+    /// Sends what a program has written to its pipes and terminals, as far as their origin has room.
+    pub(crate) fn away_pump_outputs(&mut self, program: ProgramKey, effects: &mut Effects) {
+        let names = self.away.bodies.get(&program).map(|body| body.streams.clone());
+        for name in names.into_iter().flatten() {
+            if self.away_sent(name).is_some() {
+                self.away_pump(name.0, name.1, effects);
+            }
+        }
+    }
+
     /// Whether a program has sockets.
     pub(crate) fn away_has_sockets(&self, program: ProgramKey) -> bool {
         self.away.bodies.get(&program).is_some_and(|body| body.sockets)

@@ -51,6 +51,13 @@ fn inode_of(fd: &OwnedFd) -> Option<u64> {
     info.lines().find_map(|line| line.strip_prefix("ino:")?.trim().parse().ok())
 }
 
+impl Engine {
+    /// Sends nothing, so it can be called while a message is being sent.
+    pub(crate) fn unflushed_inodes(&self) -> Vec<u64> {
+        self.lock().unflushed().into_iter().map(|(_, inode)| inode).collect()
+    }
+}
+
 impl State {
     /// The streams whose output is not known to be written, with their inodes.
     pub(crate) fn unflushed(&self) -> Vec<(Name, u64)> {

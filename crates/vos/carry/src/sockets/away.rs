@@ -201,6 +201,9 @@ impl StandIn {
             self.read = read;
             way.post(&self.end, SocketNote::Taken(read));
         }
+        if !notes.is_empty() {
+            way.send_outputs(self.end.program);
+        }
         notes.into_iter().for_each(|note| way.post(&self.end, note));
         taken?;
         if stopped_reading {

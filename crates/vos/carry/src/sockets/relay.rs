@@ -160,6 +160,13 @@ impl Way {
         }
     }
 
+    /// Sends a program's output to pipes and terminals, so that its next message on a socket does not overtake that.
+    pub(super) fn send_outputs(&self, program: ProgramKey) {
+        if let Some(engine) = self.engine.upgrade() {
+            engine.locked(|state, effects| state.away_pump_outputs(program, effects));
+        }
+    }
+
     fn post_to(&self, to: u16, stream: StreamId, note: SocketNote) {
         if let Some(engine) = self.engine.upgrade() {
             engine.post(to, CarryMessage::Socket { stream, note });

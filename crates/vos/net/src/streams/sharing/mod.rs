@@ -85,6 +85,12 @@ impl Streams {
         self.post(end.peer, encode(end.id, Note::Sharing(note)));
     }
 
+    /// Whether a connection may have holders both here and on another node.
+    #[must_use]
+    pub fn has_shared_connections(&self) -> bool {
+        !self.monitor.is_empty()
+    }
+
     /// Sends the reads and the output of shared connections, so that a message sent next does not overtake them.
     pub fn synchronize(self: &Arc<Self>) {
         self.monitor.borrowers().iter().for_each(|end| self.send_output(end));

@@ -87,6 +87,10 @@ impl Monitor {
         self.host.get().is_some()
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.lists().entries.is_empty()
+    }
+
     pub(in crate::streams) fn wake(&self) {
         self.thread.get().inspect(|thread| thread.unpark());
     }
