@@ -1,10 +1,11 @@
 //! Away's side: the local pipes and terminals that stand in for those at home.
 
 use std::collections::{HashMap, VecDeque};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::error::SysError;
 use dvs_sys::pipe::{self, PAGE};
 
@@ -341,12 +342,16 @@ impl State {
 
     /// The output streams with bytes that the origin has not reported as written, and their inodes.
     pub(super) fn away_unflushed(&self) -> impl Iterator<Item = (Name, u64)> {
-        self.away.streams.iter().filter_map(|(name, found)| {
+        let outputs = self.away.streams.iter().filter_map(|(name, found)| {
             let Kind::Output { core, flushed, .. } = &found.kind else { return None };
-            let events = || dvs_sys::poll::one(&found.fd, libc::POLLIN, Some(Duration::ZERO));
-            let is_unflushed =
-                core.mark(0) > *flushed || events().is_ok_and(|it| it & libc::POLLIN != 0);
-            Some((*name, is_unflushed.then(|| self.away_inode(*name))??))
+            Some(((*name, core.mark(0) > *flushed), Poll::readable(found.fd.as_fd())))
+        });
+        // One call for all streams, because this precedes every network frame.
+        let (outputs, mut polls): (Vec<_>, Vec<_>) = outputs.unzip();
+        let has_failed = !polls.is_empty() && poll(&mut polls, Some(0)).is_err();
+        outputs.into_iter().zip(polls).filter_map(move |((name, is_in_flight), polled)| {
+            let is_unflushed = is_in_flight || has_failed || polled.ready & libc::POLLIN != 0;
+            Some((name, is_unflushed.then(|| self.away_inode(name))??))
         })
     }
 
