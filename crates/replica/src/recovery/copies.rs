@@ -26,10 +26,6 @@ pub(crate) struct Copies<'a, 'b> {
 }
 
 impl Copies<'_, '_> {
-    pub(crate) fn count(&self) -> usize {
-        self.backups.len() + 1
-    }
-
     /// Has each copy apply the frame for its index, unless that is empty.
     pub(crate) fn exchange<'f>(
         &mut self,

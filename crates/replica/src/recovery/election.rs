@@ -3,10 +3,12 @@
 //! Every copy in sync holds all acknowledged data, unless it was restored or damaged. One copy wins as a whole, because
 //! a mix of several could lose a file that an unsynced rename has moved.
 
-use crate::change::{Inspection, Object};
+use crate::change::{Hash, Inspection, Object};
 use crate::generation::Stamp;
 use dvs_store::replicas::Trust;
 use std::cmp::Reverse;
+
+const SECTOR: usize = 512;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Candidate {
@@ -29,6 +31,8 @@ pub(crate) fn elect(all: &[Candidate]) -> usize {
             is_recent,
             Reverse(it.gaps),
             is_intact(it),
+            // Recent generations differ by chance, so a newer one does not rule out damage.
+            it.outvoted == 0,
             it.stamp.synced,
             Reverse((it.outvoted, *index)),
         )
@@ -50,7 +54,7 @@ pub(crate) fn agree(left: &Inspection, right: &Inspection) -> bool {
 /// Whether `own` is missing, shorter, or has zeros or unreadable chunks where `other` has data.
 pub(crate) fn has_gap(own: &Inspection, other: &Inspection) -> bool {
     let size = |it: &Inspection| it.object.as_ref().map(|object| object.size);
-    let has_data = |hash: &crate::change::Hash| hash.as_ref().is_some_and(|it| !it.is_empty());
+    let has_data = |hash: &Hash| hash.as_ref().is_some_and(|it| !it.is_empty());
     size(own) < size(other)
         || own
             .hashes
@@ -59,18 +63,45 @@ pub(crate) fn has_gap(own: &Inspection, other: &Inspection) -> bool {
             .any(|(own, other)| !has_data(own) && has_data(other))
 }
 
-/// Counts what the copies have at one place.
-pub(crate) fn count(all: &mut [Candidate], found: &[Inspection]) {
-    for (index, (candidate, own)) in all.iter_mut().zip(found).enumerate() {
-        let others =
-            Vec::from_iter(found.iter().enumerate().filter(|it| it.0 != index).map(|it| it.1));
-        let votes = |version: &Inspection| others.iter().filter(|it| agree(it, version)).count();
+/// Votes on the versions of one place. Returns false if they differ and nobody is outvoted.
+fn vote<T>(
+    all: &mut [Candidate],
+    versions: &[T],
+    agree: impl Fn(&T, &T) -> bool,
+    has_gap: impl Fn(&T, &T) -> bool,
+) -> bool {
+    let mut is_decided = versions.iter().all(|it| agree(it, &versions[0]));
+    for (index, (candidate, own)) in all.iter_mut().zip(versions).enumerate() {
+        let others = || versions.iter().enumerate().filter(|it| it.0 != index).map(|it| it.1);
+        let votes = |version: &T| others().filter(|it| agree(it, version)).count();
         if let Some(majority) =
-            others.iter().find(|it| 2 * votes(it) > others.len() && !agree(it, own))
+            others().find(|it| 2 * votes(it) >= versions.len() && !agree(it, own))
         {
             candidate.outvoted += 1;
             candidate.gaps += u64::from(has_gap(own, majority));
+            is_decided = true;
         }
+    }
+    is_decided
+}
+
+/// Votes on an object and one window of its content. Returns false without a majority.
+pub(crate) fn count(all: &mut [Candidate], found: &[Inspection]) -> bool {
+    vote(all, found, agree, has_gap)
+}
+
+/// Votes on one chunk of a window. Returns false without a majority.
+pub(crate) fn count_chunk(all: &mut [Candidate], hashes: &[&Hash]) -> bool {
+    vote(all, hashes, PartialEq::eq, |_, _| false)
+}
+
+/// Votes on each sector of a chunk, as far as the shortest version reaches.
+pub(crate) fn count_sectors(all: &mut [Candidate], chunks: &[&[u8]]) {
+    let length = chunks.iter().map(|it| it.len()).min().unwrap_or(0);
+    for start in (0..length).step_by(SECTOR) {
+        let sectors =
+            Vec::from_iter(chunks.iter().map(|it| &it[start..length.min(start + SECTOR)]));
+        vote(all, &sectors, PartialEq::eq, |_, _| false);
     }
 }
 
@@ -115,6 +146,16 @@ mod tests {
             winner(rebooted, &[(9, 9, Some(7)), (9, 9, Some(5)), (9, 9, Some(5))]),
             1,
             "outvoted"
+        );
+        assert_eq!(
+            winner(rebooted, &[(9, 7, Some(7)), (8, 7, Some(5)), (8, 7, Some(5))]),
+            1,
+            "ahead, but outvoted"
+        );
+        assert_eq!(
+            winner(rebooted, &[(8, 7, Some(5)), (8, 7, Some(6)), (9, 7, Some(7))]),
+            2,
+            "ahead, without a majority"
         );
         assert_eq!(
             winner(rebooted, &[(8, 7, Some(5)), (8, 7, Some(5)), (9, 7, Some(0))]),

@@ -179,8 +179,11 @@ pub(crate) fn equalise(
     let dirty = tracker.map(|it| it.differences(&proofs[1..])).unwrap_or_default();
     let differences = copies.survey(&dirty, &mut candidates)?;
     let winner = election::elect(&candidates);
+    if !differences.is_empty() {
+        log::info!("copies differ in epoch {epoch}, and number {winner} wins among {candidates:?}");
+    }
     chosen(&proofs[winner]).map_err(|error| (0, error))?;
-    copies.patch(&differences, winner, proofs[winner].trust == Trust::Rebooted)?;
+    copies.patch(&differences, winner, &candidates)?;
     let end = [
         Change::Synced(proofs.iter().map(|it| it.stamp.synced).max().unwrap_or_default()),
         Change::Trust(if dirty.is_everything() { Trust::Verified } else { Trust::CaughtUp }),

@@ -4,11 +4,12 @@
 //! is always in its old state or in the new one, and may be promoted at any instant.
 
 use super::copies::{Copies, Result, TIMEOUT};
-use super::election::{Candidate, agree, count};
+use super::election::{Candidate, agree, count, count_chunk, count_sectors};
 use crate::change::{Change, FileId, Inspection, Object, Target, encode};
 use crate::dirty::regions::{EXTENT, Region, Regions};
 use crate::folder::window;
 use crate::worklist::Job;
+use dvs_store::replicas::Trust;
 use serde_bytes::Bytes;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -44,6 +45,8 @@ struct Patch {
     /// The files of several windows whose content is not kept.
     unfinished: HashMap<Vec<u8>, Content>,
     sets_aside: bool,
+    /// The copy is newer than a rebooted source, whose majority may consist of restored copies.
+    is_newer: bool,
 }
 
 impl Patch {
@@ -52,6 +55,7 @@ impl Patch {
     }
 
     fn correct(&mut self, (path, region): (&[u8], Region), sets_aside: bool, change: &Change<'_>) {
+        let sets_aside = sets_aside || self.is_newer;
         if std::mem::replace(&mut self.sets_aside, sets_aside) != sets_aside {
             self.push(&Change::SetAside(sets_aside));
         }
@@ -96,8 +100,10 @@ impl Copies<'_, '_> {
         candidates: &mut [Candidate],
     ) -> Result<Regions> {
         let mut differences = Regions::default();
-        let has_links = self.walk(regions, |_, (path, job), found| {
-            count(candidates, found);
+        let has_links = self.walk(regions, |this, (path, job), found| {
+            if !count(candidates, found) {
+                this.count_parts(candidates, (path, job), found)?;
+            }
             for (left, right) in found.iter().zip(&found[1..]) {
                 let sizes =
                     [left, right].map(|it| it.object.as_ref().map_or(0, |object| object.size));
@@ -119,14 +125,44 @@ impl Copies<'_, '_> {
         Ok(if has_links { Regions::everything() } else { differences })
     }
 
-    /// Makes all copies equal to the one with the index `source`. With `is_doubtful`, what it overrules alone is set aside.
+    /// Votes on the parts of a window without a majority, where one copy's unsynced write can hide another's damage.
+    fn count_parts(
+        &mut self,
+        candidates: &mut [Candidate],
+        (path, job): (&[u8], Job),
+        found: &[Inspection],
+    ) -> Result<()> {
+        let files =
+            found.iter().map(|it| it.object.as_ref().filter(|it| it.kind() == libc::S_IFREG));
+        let shortest = files.map(|file| file.map_or(0, |it| it.size)).min().unwrap_or(0);
+        for (index, offset) in window(job.offset, shortest).enumerate() {
+            let hashes = Vec::from_iter(found.iter().map(|it| it.hash(index)));
+            let is_readable = hashes.iter().copied().flatten().all(|hash| !hash.is_empty());
+            if !count_chunk(candidates, &hashes) && is_readable {
+                let read = encode(&Change::Read(path.into(), offset));
+                let answers = self.exchange(|_| &read, TIMEOUT)?;
+                let chunks = answers.iter().map(|it| it.first().map_or(&[][..], |it| &it.data));
+                count_sectors(candidates, &Vec::from_iter(chunks));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes all copies equal to the one with the index `source`. If that has rebooted, what it overrules alone or in a
+    /// newer copy is set aside.
     pub(crate) fn patch(
         &mut self,
         regions: &Regions,
         source: usize,
-        is_doubtful: bool,
+        candidates: &[Candidate],
     ) -> Result<()> {
-        let mut patches = Vec::from_iter((0..self.count()).map(|_| Patch::default()));
+        let winner = candidates[source];
+        let is_doubtful = winner.trust == Trust::Rebooted;
+        let new = |it: &Candidate| Patch {
+            is_newer: is_doubtful && it.stamp.synced > winner.stamp.synced,
+            ..Patch::default()
+        };
+        let mut patches = Vec::from_iter(candidates.iter().map(new));
         self.walk(regions, |this, place, found| {
             let votes = found.iter().filter(|it| agree(it, &found[source])).count();
             let sets_aside = is_doubtful && 2 * votes <= found.len();

@@ -200,6 +200,45 @@ fn agreeing_backups_repair_the_home_and_a_tie_sets_the_loser_aside() {
 }
 
 #[test]
+fn agreeing_copies_overrule_a_slightly_newer_one_and_set_it_aside() {
+    for newer in 0..3 {
+        let (state, mut contents) = (scratch(), [Some("paid"); 3]);
+        contents[newer] = Some("junk");
+        let [mut own, mut left, mut right] = rebooted(state.path(), contents);
+        recover(&mut own, &mut [&mut left, &mut right], |proofs| {
+            proofs[newer].stamp.synced = Position { epoch: 1, sequence: 1 };
+        });
+        let orders = |copy: &LocalCopy| fs::read_to_string(copy.root().join("orders")).unwrap();
+        assert_eq!([&own, &left, &right].map(orders), ["paid"; 3]);
+        assert_eq!(set_aside(state.path()), ["junk"]);
+    }
+}
+
+#[test]
+fn unsynced_appends_do_not_hide_a_damaged_copy() {
+    seeds::run("unsynced_appends_and_damage", 40, |seed| {
+        let (state, mut random) = (scratch(), SmallRng::seed_from_u64(seed));
+        let longest = [100, 2000, 200_000][random.random_range(0..3)];
+        let acknowledged = "paid".repeat(random.random_range(1..longest / 4));
+        let mut contents =
+            [(); 3].map(|()| acknowledged.clone() + &"open".repeat(random.random_range(0..3)));
+        let (damaged, at) = (random.random_range(0..3), random.random_range(0..acknowledged.len()));
+        contents[damaged].replace_range(at..=at, "?");
+        let [mut own, mut left, mut right] =
+            rebooted(state.path(), contents.each_ref().map(|it| Some(it.as_str())));
+        recover(&mut own, &mut [&mut left, &mut right], |proofs| {
+            for proof in proofs {
+                proof.stamp.synced = Position { epoch: 1, sequence: random.random_range(0..3) };
+            }
+        });
+        for copy in [own, left, right] {
+            let orders = fs::read_to_string(copy.root().join("orders")).unwrap();
+            assert!(orders.starts_with(&acknowledged), "the damage of copy {damaged} has spread");
+        }
+    });
+}
+
+#[test]
 fn a_patch_is_applied_whole_or_not_at_all() {
     let state = scratch();
     let [mut copy] = rebooted(state.path(), [Some("paid")]);
