@@ -31,7 +31,8 @@ next() { echo $(($1 % host_count + 1)); }
 # Faults. A host's processes are those in its namespace, which only the functions above enter.
 pids() { ip netns pids "$1" | xargs -r ps -o pid=,comm= -p | awk -v name="${2:-.}" '$2 ~ name { print $1 }'; }
 signal() { pids "$1" "${3:-}" | xargs -r kill "-$2" 2>/dev/null || true; } # HOST SIGNAL [PATTERN]
-cable() { ip link set "port$1" "$2"; }
+# An ARP lookup whose probes were all sent without a link would fail the host's next connection.
+cable() { ip link set "port$1" "$2" && { [ "$2" = down ] || at "$1" ip neighbour flush all; }; }
 # A shim that is killed during a checkpoint waits for its own file system, until the next dvs command aborts that.
 free_shims() {
     local note
