@@ -88,6 +88,7 @@ every=1h periodic rare -- sleep 1000
 is_old() { placement 1 rare '.checkpoint.age_seconds > 3'; }
 eventually is_old
 pull_plug 3
+rm -r "$top/state3/replicas/$(placement 1 rare .id)"/{position,periodic-1} # A real reboot voids both.
 eventually placement 1 rare '.in_sync == 2'
 boot 3
 eventually has_recent_checkpoint rare

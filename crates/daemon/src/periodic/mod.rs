@@ -4,6 +4,7 @@
 mod chain;
 pub(crate) mod receiving;
 mod resuming;
+mod schedule;
 pub(crate) mod sending;
 #[cfg(test)]
 mod simulation;

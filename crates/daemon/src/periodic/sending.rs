@@ -1,6 +1,7 @@
 //! The home's side: one thread for each run.
 
 use super::chain::Chain;
+use super::schedule::{BackupSet, POLL_INTERVAL, Schedule};
 use super::{BackupState, Step, folders};
 use crate::detached::Entry;
 use crate::page_stream::{self, PIECE};
@@ -22,8 +23,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A new backup gets its first checkpoint after this time, whatever the interval is.
-const FIRST_DELAY: Duration = Duration::from_secs(1);
 /// How long a backup may hold a checkpoint up. The container may be frozen meanwhile.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -34,7 +33,7 @@ pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64) {
     let (entry, host) = (Arc::clone(entry), Arc::clone(host));
     let run = move || {
         let slot = host.replication.slot(entry.id());
-        let (mut due, mut offered) = (Instant::now(), Vec::new());
+        let mut schedule = Schedule::new(interval, Instant::now());
         let store = Periodic::of(&host.config().state, entry.id());
         let mut sender = Sender {
             host: &host,
@@ -46,17 +45,19 @@ pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64) {
         };
         let _ = sender.store.clear();
         *lock(&slot.periodic) = Some((life, PeriodicStatus::default()));
-        let mut pause = FIRST_DELAY;
+        let mut pause = POLL_INTERVAL;
         while entry.pause_in_run(life, pause) {
-            let backups = sender.backups();
-            let has_new = backups.iter().any(|it| !offered.contains(it));
-            offered = backups;
-            if !has_new && Instant::now() < due {
-                pause = due.saturating_duration_since(Instant::now()).min(FIRST_DELAY);
+            let remaining = schedule.remaining(sender.backups(), Instant::now());
+            if !remaining.is_zero() {
+                pause = remaining.min(POLL_INTERVAL);
                 continue;
             }
-            let (taken, error) =
-                sender.attempt().unwrap_or_else(|failure| (None, Some(failure.message)));
+            let result = sender.attempt();
+            let is_complete = result.as_ref().is_ok_and(|it| it.missed.is_none());
+            let (taken, error) = match result {
+                Ok(sent) => (Some(sent.taken), sent.missed.or(sent.obstacle)),
+                Err(failure) => (None, Some(failure.message)),
+            };
             let _ = sender.store.clear();
             if let Some((_, status)) = lock(&slot.periodic).as_mut().filter(|it| it.0 == life) {
                 if let Some(error) = error.as_ref().filter(|it| status.error.as_ref() != Some(it)) {
@@ -64,7 +65,8 @@ pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64) {
                 }
                 *status = PeriodicStatus { taken: taken.or(status.taken), error };
             }
-            (due, pause) = (Instant::now() + interval, FIRST_DELAY);
+            schedule.finish(is_complete, Instant::now());
+            pause = POLL_INTERVAL;
         }
         lock(&slot.periodic).take_if(|it| it.0 == life);
     };
@@ -81,6 +83,16 @@ struct Sender<'a> {
     chain: Chain,
     /// The number of the last attempt.
     last: u64,
+}
+
+/// A checkpoint that at least one backup has committed.
+struct Sent {
+    /// Its time in milliseconds.
+    taken: u64,
+    /// Why another backup did not get it.
+    missed: Option<String>,
+    /// Why the previous checkpoint could not have been resumed.
+    obstacle: Option<String>,
 }
 
 /// The backups that have kept up with one checkpoint.
@@ -137,21 +149,24 @@ impl Backups {
 }
 
 impl Sender<'_> {
-    /// The nodes that could take the container over with all its files.
-    fn backups(&self) -> Vec<String> {
+    fn backups(&self) -> BackupSet {
         let (catalog, folders) =
             (self.host.replication.catalog(), folders(self.entry.id(), &self.settings));
         let has_all = |node: &u16| {
             folders.iter().all(|id| catalog.get(*id).is_ok_and(|it| it.in_sync.contains(node)))
         };
         let nodes = catalog.live.iter().filter(|it| **it != self.host.node() && has_all(it));
-        nodes.map(|it| catalog.name_of(*it)).collect()
+        let version = |id: &u64| catalog.get(*id).map_or((0, 0), |it| (it.epoch, it.serial));
+        BackupSet {
+            nodes: nodes.map(|it| catalog.name_of(*it)).collect(),
+            versions: folders.iter().map(version).collect(),
+        }
     }
 
-    /// Connects to those. Also returns the container's epoch.
+    /// Connects to the backups. Also returns the container's epoch.
     fn connect(&self) -> Result<(u64, Backups, Vec<BackupState>), Failure> {
         let (host, id) = (self.host, self.entry.id());
-        let (epoch, nodes) = (host.own_placement(id)?.epoch, self.backups());
+        let (epoch, nodes) = (host.own_placement(id)?.epoch, self.backups().nodes);
         let (folders, may_roll_back) = (folders(id, &self.settings), self.settings.rollback);
         let offer = PeriodicOffer { id, epoch, log: self.chain.log(), folders, may_roll_back };
         let connect = |node: &String| {
@@ -176,8 +191,8 @@ impl Sender<'_> {
         Ok((epoch, backups, states))
     }
 
-    /// Makes one checkpoint. Returns its time in milliseconds, and what the user should know nevertheless.
-    fn attempt(&mut self) -> Result<(Option<u64>, Option<String>), Failure> {
+    /// Makes one checkpoint.
+    fn attempt(&mut self) -> Result<Sent, Failure> {
         let failed = |error: io::Error| Failure::new(reason(&error));
         if self.host.common_level() < Level::SHARED_INIT {
             return Err(Failure::new(
@@ -218,6 +233,6 @@ impl Sender<'_> {
         let obstacle = states.into_iter().find_map(|it| it.obstacle);
         let obstacle =
             obstacle.map(|why| format!("the previous checkpoint had become unusable: {why}"));
-        Ok((Some(taken), backups.error.or(obstacle)))
+        Ok(Sent { taken, missed: backups.error, obstacle })
     }
 }
