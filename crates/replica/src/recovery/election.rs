@@ -7,6 +7,7 @@ use crate::change::{Hash, Inspection, Object};
 use crate::generation::Stamp;
 use dvs_store::replicas::Trust;
 use std::cmp::Reverse;
+use std::fmt;
 
 const SECTOR: usize = 512;
 
@@ -18,6 +19,14 @@ pub(crate) struct Candidate {
     pub(crate) outvoted: u64,
     /// Those of them where it lacks data, as after `fsck`.
     pub(crate) gaps: u64,
+}
+
+impl fmt::Display for Candidate {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Candidate { trust, stamp, outvoted, gaps } = self;
+        let (epoch, sequence) = (stamp.synced.epoch, stamp.synced.sequence);
+        write!(out, "{trust:?}, generation {epoch}.{sequence}, {outvoted} lost votes, {gaps} gaps")
+    }
 }
 
 /// The index of the winner. The home is first, and wins ties.
@@ -86,17 +95,17 @@ fn vote<T>(
 }
 
 /// Votes on an object and one window of its content. Returns false without a majority.
-pub(crate) fn count(all: &mut [Candidate], found: &[Inspection]) -> bool {
+pub(crate) fn vote_on_object(all: &mut [Candidate], found: &[Inspection]) -> bool {
     vote(all, found, agree, has_gap)
 }
 
 /// Votes on one chunk of a window. Returns false without a majority.
-pub(crate) fn count_chunk(all: &mut [Candidate], hashes: &[&Hash]) -> bool {
+pub(crate) fn vote_on_chunk(all: &mut [Candidate], hashes: &[&Hash]) -> bool {
     vote(all, hashes, PartialEq::eq, |_, _| false)
 }
 
 /// Votes on each sector of a chunk, as far as the shortest version reaches.
-pub(crate) fn count_sectors(all: &mut [Candidate], chunks: &[&[u8]]) {
+pub(crate) fn vote_on_sectors(all: &mut [Candidate], chunks: &[&[u8]]) {
     let length = chunks.iter().map(|it| it.len()).min().unwrap_or(0);
     for start in (0..length).step_by(SECTOR) {
         let sectors =
@@ -124,7 +133,7 @@ mod tests {
             object: it.2.map(|size| Object { size, ..Object::default() }),
             ..Inspection::default()
         });
-        count(&mut all, &Vec::from_iter(found));
+        vote_on_object(&mut all, &Vec::from_iter(found));
         elect(&all)
     }
 

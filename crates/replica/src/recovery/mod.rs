@@ -180,7 +180,13 @@ pub(crate) fn equalise(
     let differences = copies.survey(&dirty, &mut candidates)?;
     let winner = election::elect(&candidates);
     if !differences.is_empty() {
-        log::info!("copies differ in epoch {epoch}, and number {winner} wins among {candidates:?}");
+        let name = |index: usize| match index.checked_sub(1) {
+            Some(backup) => format!("node {}", copies.backups[backup].0),
+            None => "the home".into(),
+        };
+        let all = candidates.iter().enumerate().map(|(index, it)| format!("{}: {it}", name(index)));
+        let all = Vec::from_iter(all).join("; ");
+        log::info!("copies differ in epoch {epoch}, and {} wins ({all})", name(winner));
     }
     chosen(&proofs[winner]).map_err(|error| (0, error))?;
     copies.patch(&differences, winner, &candidates)?;

@@ -4,7 +4,7 @@
 //! is always in its old state or in the new one, and may be promoted at any instant.
 
 use super::copies::{Copies, Result, TIMEOUT};
-use super::election::{Candidate, agree, count, count_chunk, count_sectors};
+use super::election::{Candidate, agree, vote_on_chunk, vote_on_object, vote_on_sectors};
 use crate::change::{Change, FileId, Inspection, Object, Target, encode};
 use crate::dirty::regions::{EXTENT, Region, Regions};
 use crate::folder::window;
@@ -45,7 +45,8 @@ struct Patch {
     /// The files of several windows whose content is not kept.
     unfinished: HashMap<Vec<u8>, Content>,
     sets_aside: bool,
-    /// The copy is newer than a rebooted source, whose majority may consist of restored copies.
+    /// The copy is newer than a rebooted source. Its data is set aside even against a majority, because the others
+    /// may have been restored from snapshots.
     is_newer: bool,
 }
 
@@ -101,8 +102,8 @@ impl Copies<'_, '_> {
     ) -> Result<Regions> {
         let mut differences = Regions::default();
         let has_links = self.walk(regions, |this, (path, job), found| {
-            if !count(candidates, found) {
-                this.count_parts(candidates, (path, job), found)?;
+            if !vote_on_object(candidates, found) {
+                this.vote_on_parts(candidates, (path, job), found)?;
             }
             for (left, right) in found.iter().zip(&found[1..]) {
                 let sizes =
@@ -126,7 +127,7 @@ impl Copies<'_, '_> {
     }
 
     /// Votes on the parts of a window without a majority, where one copy's unsynced write can hide another's damage.
-    fn count_parts(
+    fn vote_on_parts(
         &mut self,
         candidates: &mut [Candidate],
         (path, job): (&[u8], Job),
@@ -138,11 +139,11 @@ impl Copies<'_, '_> {
         for (index, offset) in window(job.offset, shortest).enumerate() {
             let hashes = Vec::from_iter(found.iter().map(|it| it.hash(index)));
             let is_readable = hashes.iter().copied().flatten().all(|hash| !hash.is_empty());
-            if !count_chunk(candidates, &hashes) && is_readable {
+            if !vote_on_chunk(candidates, &hashes) && is_readable {
                 let read = encode(&Change::Read(path.into(), offset));
                 let answers = self.exchange(|_| &read, TIMEOUT)?;
                 let chunks = answers.iter().map(|it| it.first().map_or(&[][..], |it| &it.data));
-                count_sectors(candidates, &Vec::from_iter(chunks));
+                vote_on_sectors(candidates, &Vec::from_iter(chunks));
             }
         }
         Ok(())
