@@ -22,6 +22,7 @@ pull_plug 3
 eventually finds 1 '^!!  copies .*2 of 3 copies in sync. The copy on n3 is lost'
 grep -q '^!!  host .*On n3: It does not answer.*dvs node start' report || die "$(<report)"
 grep -q '^!!  consensus .*dvs node rm n3' report || die "$(<report)"
+says 125 'n3 is not reachable' on 1 run --nodes 3 -- true
 says 0 'node n3 serves at' on 3 node logs
 boot 3
 eventually finds 0 'The cluster is healthy'

@@ -155,7 +155,16 @@ impl Host {
         let own = self.standings.own();
         let mut members = vec![(self.node(), self.name_of(self.node()))];
         let more = if on.is_empty() { "start more: dvs node start" } else { "name more with --on" };
-        let mut fix = self.downgrade_warning().unwrap_or_else(|| more.to_owned());
+        let catalog = self.replication.catalog();
+        let is_missing = |(node, name): &(&u16, &String)| {
+            **node != self.node() && !linked.contains(node) && allows(name)
+        };
+        let missing = catalog.hosts.iter().find(is_missing).map(|(_, name)| {
+            format!(
+                "{name} is not reachable; start it, or lower --nodes with dvs run or dvs update"
+            )
+        });
+        let mut fix = self.downgrade_warning().or(missing).unwrap_or_else(|| more.to_owned());
         let mut outdated = Vec::new();
         for node in linked {
             let name = self.name_of(node);

@@ -95,7 +95,7 @@ fn folder(state: &Path, name: &str) -> Result<PathBuf, Error> {
 fn failed(name: &str, error: &io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::NotFound => ErrorKind::NotFound
-            .error(format!("no checkpoint is called {name}; see: dvs checkpoint ls")),
+            .error(format!("no checkpoint is called {name}; each stays on the host that made it; see: dvs checkpoint ls")),
         io::ErrorKind::AlreadyExists => ErrorKind::Conflict.error(format!(
             "checkpoint {name} exists; take another name, or: dvs checkpoint rm {name}"
         )),

@@ -290,7 +290,9 @@ impl<'a> Dumper<'a> {
         while let Some(parent) = members.get(next) {
             let children = proc::children(parent.process());
             if !children.is_empty() && !self.with_descendants {
-                return unsupported("it has child processes; add --tree to move them too");
+                return unsupported(
+                    "it has child processes; add --tree to dvs migrate to move them too",
+                );
             }
             for child in children {
                 if members.len() == MAX_PROCESSES {

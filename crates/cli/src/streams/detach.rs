@@ -126,10 +126,10 @@ impl Typing {
     /// was killed before, as by a checkpoint.
     pub(crate) fn check(&self, code: u8) -> Result<(), Failure> {
         let bytes = self.0.undelivered.load(SeqCst);
-        let message = format!("the end of the input has not reached the container ({bytes} B)");
+        let message = format!("{bytes} B of input has not reached the container");
         if self.0.has_lost_input.load(SeqCst) {
             return Err(Failure::new(format!(
-                "{message}, which was moving or had closed its input; attach again on its home's host (see: dvs ls)"
+                "{message}, which was moving or had closed its input; attach again on its home's host (see: dvs ls --cluster)"
             )));
         }
         if bytes > 0 && code == dvs_api::error::EXIT_KILLED {

@@ -321,7 +321,7 @@ impl Personality {
         loop {
             let bytes = encode(&Request::Migrate(request)).unwrap_or_default();
             let Ok(Answer::Migration(theirs)) = self.ask(node, bytes, DEADLINE) else {
-                return Err(Refusal::Failed("a node stopped answering".into()));
+                return Err(Refusal::Failed("a node stopped answering; see: dvs node ls".into()));
             };
             job.update(|status| {
                 if is_whole {
