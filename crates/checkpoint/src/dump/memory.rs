@@ -7,7 +7,7 @@ use crate::image::{Backing, DELETED, Identity, Mapping, NamedFile, Record, Space
 use crate::layout::{self, ADVICE};
 use crate::proc::{self, Area};
 use crate::ranges::Ranges;
-use crate::tracee::{self, SCRATCH};
+use crate::tracee::{self, SCRATCH, Tracee};
 use crate::vdso::RESERVED_END;
 use dvs_sys::pagemap::{PageMap, WriteTracker};
 use dvs_sys::task;
@@ -186,7 +186,12 @@ impl Transfer {
     }
 
     /// Sends the pages that the running process has written since the last call.
-    pub(super) fn send_written(&mut self, space: &AddressSpace, sink: &dyn Sink) -> Result<u64> {
+    pub(super) fn send_written(
+        &mut self,
+        space: &AddressSpace,
+        cookie: u64,
+        sink: &dyn Sink,
+    ) -> Result<u64> {
         let Some(tracker) = &self.tracker else { return Ok(0) };
         let map = PageMap::open(space.process)?;
         // A mapping that is not tracked may have replaced one whose pages were sent.
@@ -196,13 +201,17 @@ impl Transfer {
             // A mapping that stays untracked is sent while the process is frozen.
             let _ = tracker.register(area.range.clone());
         }
+        // After an error, no later scan reports the pages that this one has protected.
+        let current = std::mem::take(&mut self.current);
         let mut written = Vec::new();
         for area in &space.populated {
             written.extend(map.take_written(area.range.clone())?);
         }
         let written: Ranges = written.into_iter().collect();
+        self.current = current.minus(&written);
+        end_pending_reads(space.process, cookie)?;
         let sent = send(space, &written, sink)?;
-        self.current = self.current.minus(&written).union(&sent);
+        self.current = self.current.union(&sent);
         self.held = self.held.union(&sent);
         Ok(sent.iter().map(|range| range.end - range.start).sum())
     }
@@ -228,6 +237,24 @@ impl Transfer {
             Err(failed("some of its memory cannot be read"))
         }
     }
+}
+
+/// Stops the process briefly if a thread may be inside a read.
+///
+/// A direct read, as from a proxy file, pins its buffer and fills it later without a page fault, so write tracking
+/// would miss the data. The stop ends the call. If it is restarted, it pins the buffer again, which counts as a write.
+fn end_pending_reads(process: u32, cookie: u64) -> Result<()> {
+    const READS: [i64; 5] =
+        [libc::SYS_read, libc::SYS_pread64, libc::SYS_readv, libc::SYS_preadv, libc::SYS_preadv2];
+    // A running thread shows no call.
+    let may_read = |thread| {
+        let call = proc::text(thread, "syscall").unwrap_or_default();
+        call.split(' ').next().and_then(|it| it.parse().ok()).is_none_or(|it| READS.contains(&it))
+    };
+    if task::threads(process).any(may_read) {
+        Tracee::seize(process, cookie)?.release()?;
+    }
+    Ok(())
 }
 
 /// Sends pages and returns those that could be read. A running process may unmap some meanwhile.

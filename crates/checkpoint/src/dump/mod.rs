@@ -204,8 +204,7 @@ impl<'a> Dumper<'a> {
 
     /// Sends the layout, and all pages that changed since the last round. Returns their bytes.
     ///
-    /// The first round stops each large process briefly to set up write tracking. A kernel without
-    /// write tracking sends only the layout.
+    /// A round may stop each large process briefly. A kernel without write tracking sends only the layout.
     ///
     /// # Errors
     /// The process cannot be read, or the sink failed.
@@ -225,7 +224,7 @@ impl<'a> Dumper<'a> {
                     tracker => tracker?,
                 };
             }
-            bytes += match transfer.send_written(space, sink) {
+            bytes += match transfer.send_written(space, self.sandbox.cookie(), sink) {
                 Err(Error::Busy(_)) if space.process != self.root => 0,
                 sent => sent?,
             };

@@ -906,6 +906,30 @@ def a_return_does_not_disturb_the_processes_that_it_pauses():
 
 
 @check
+def a_read_that_waits_during_the_pre_copy_keeps_its_data():
+    """A read from a proxy file pins its buffer, so the data arrives without a page fault."""
+    reader, writer = os.pipe()
+
+    def consume():
+        os.close(writer)
+        memory, count = mmap.mmap(-1, 32 << 20, mmap.MAP_PRIVATE), 0
+        memory.write(b'.' * len(memory))
+        slots = memoryview(memory)
+        for _ in range(2):
+            move('n2')
+            result = request_move(os.getpid(), 'n1')
+            while os.path.islink('request'):
+                count += os.readv(reader, [slots[count * mmap.PAGESIZE:][:1]])
+            same(result(), '')
+        same(memory[:count * mmap.PAGESIZE:mmap.PAGESIZE], b'x' * count)
+    pid, wait = spawn(consume)
+    while not os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+        os.write(writer, b'x')
+        time.sleep(0.02)
+    wait()
+
+
+@check
 def files_in_a_tmpfs_keep_a_process_on_its_node():
     open('/scratch/file', 'w').close()
     refused('the tmpfs /scratch')
