@@ -38,6 +38,7 @@ mod proc;
 mod protection_keys;
 mod ranges;
 mod registers;
+mod restart;
 mod restore;
 mod segments;
 mod storage;

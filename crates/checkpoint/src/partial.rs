@@ -6,7 +6,9 @@
 
 use crate::error::{Result, busy};
 use crate::proc;
-use crate::tracee::{RESTART_UNLESS_HANDLED, Tracee, is_restarting, syscall};
+use crate::restart::{RESTART_UNLESS_HANDLED, is_restarting};
+use crate::tracee::{Tracee, syscall};
+use dvs_sys::guest_file::current_call;
 use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::listener;
 use dvs_sys::ptrace::Registers;
@@ -59,13 +61,8 @@ pub(crate) fn has_partial_transfer(tracee: &Tracee) -> bool {
 pub(crate) fn is_transferring(process: u32) -> bool {
     const CALLS: [i64; 4] =
         [libc::SYS_write, libc::SYS_writev, libc::SYS_sendto, libc::SYS_sendmsg];
-    dvs_sys::task::threads(process).any(|thread| {
-        let call = proc::text(thread, "syscall").unwrap_or_default();
-        let mut words = call.split(' ');
-        let number = words.next().and_then(|it| it.parse().ok()).unwrap_or(-1);
-        let flags =
-            words.nth(3).and_then(|it| u64::from_str_radix(it.strip_prefix("0x")?, 16).ok());
-        let waits_for_all = flags.is_some_and(|it| it as i32 & libc::MSG_WAITALL != 0);
+    dvs_sys::task::threads(process).filter_map(current_call).any(|(number, arguments)| {
+        let waits_for_all = arguments.get(3).is_some_and(|it| *it as i32 & libc::MSG_WAITALL != 0);
         CALLS.contains(&number) || number == libc::SYS_recvfrom && waits_for_all
     })
 }

@@ -6,6 +6,7 @@ use crate::file_ids::{CallSites, FileIds};
 use crate::image::Image;
 use crate::page_log::LoggedPages;
 use crate::protection_keys::ProtectionKeys;
+use crate::restart::Waited;
 use crate::restore::Orphan;
 use crate::segments::Attachment;
 use crate::terminal::TerminalState;
@@ -48,6 +49,8 @@ pub(crate) enum Supplement {
     SharedExternal(usize),
     /// See [`crate::start_node`].
     StartNode(u16),
+    /// By thread id, for a call with a relative timeout.
+    Waited(u32, Waited),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,6 +188,13 @@ impl Image {
     pub(crate) fn clocks(&self, process: usize) -> Option<&ProcessClocks> {
         self.supplements.iter().find_map(|it| match it {
             Supplement::Clocks(index, clocks) if *index == process => Some(clocks),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn waited(&self, thread: u32) -> Option<Waited> {
+        self.supplements.iter().find_map(|it| match it {
+            Supplement::Waited(id, waited) if *id == thread => Some(*waited),
             _ => None,
         })
     }

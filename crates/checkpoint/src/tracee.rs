@@ -5,6 +5,9 @@
 
 use crate::error::{Error, Result, busy, failed, shown, unsupported};
 use crate::proc;
+use crate::restart::{
+    self, RESTART_FROM_BLOCK, RESTART_UNLESS_HANDLED, Since, is_restarting, make_restartable,
+};
 use dvs_sys::descriptor;
 use dvs_sys::error::SysError;
 use dvs_sys::process::{self, WaitState};
@@ -30,9 +33,6 @@ const MAX_THREADS: usize = 1024;
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const SYSCALL_INSTRUCTION: [u8; 2] = [0x0f, 0x05];
 const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
-pub(crate) const RESTART_UNLESS_HANDLED: i64 = -514;
-/// `ERESTART_RESTARTBLOCK`: the kernel resumes the call from state that cannot be read.
-pub(crate) const RESTART_FROM_BLOCK: i64 = -516;
 const OPTIONS: u64 = ptrace::OPTION_SYSCALL_GOOD
     | ptrace::OPTION_EXEC
     | ptrace::OPTION_CLONE
@@ -79,6 +79,8 @@ pub(crate) struct Thread {
     pub(crate) id: u32,
     pub(crate) registers: Registers,
     pub(crate) blocked: u64,
+    /// Set if it waits in a call with a relative timeout.
+    pub(crate) since: Option<Since>,
 }
 
 /// A process with all threads stopped.
@@ -191,11 +193,12 @@ impl Tracee {
                 Ok(WaitState::Stopped(signal, ptrace::EVENT_STOP)) => {
                     let (mut registers, blocked) =
                         (ptrace::registers(id)?, ptrace::signal_mask(id)?);
+                    let since = restart::after_stop(self, &mut registers);
                     // In place, the kernel continues such a call with its remaining time.
                     if registers.rax as i64 != RESTART_FROM_BLOCK {
                         make_restartable(&mut registers);
                     }
-                    self.threads.push(Thread { id, registers, blocked });
+                    self.threads.push(Thread { id, registers, blocked, since });
                     return match signal {
                         libc::SIGTRAP => Ok(()),
                         _ => unsupported("it is stopped; send it SIGCONT first"),
@@ -342,7 +345,7 @@ impl Tracee {
     fn new_task(&self) -> Result<Thread> {
         let id = self.child.take().ok_or_else(|| failed("a new task was not traced"))?;
         next_event(id, None)?;
-        Ok(Thread { id, registers: ptrace::registers(id)?, blocked: u64::MAX })
+        Ok(Thread { id, registers: ptrace::registers(id)?, blocked: u64::MAX, since: None })
     }
 
     /// Adopts the thread that the last call created.
@@ -525,7 +528,7 @@ impl Tracee {
         syscall!(self, SYS_execveat, directory, self.put_string(path)?, list, 0, flags)
             .map_err(|error| failed(format!("cannot execute {}: {error}", shown(path))))?;
         let registers = ptrace::registers(self.pid)?;
-        self.threads = vec![Thread { id: self.pid, registers, blocked: u64::MAX }];
+        self.threads = vec![Thread { id: self.pid, registers, blocked: u64::MAX, since: None }];
         (self.memory, self.channel, self.has_scratch) = (open_memory(self.pid)?, None, false);
         self.map_scratch()
     }
@@ -606,8 +609,8 @@ impl Tracee {
                 syscall!(self, SYS_munmap, SCRATCH.start, SCRATCH.end - SCRATCH.start).map(drop);
         }
         let threads = std::mem::take(&mut self.threads);
-        for Thread { id, registers, blocked } in &threads {
-            result = result.and(ptrace::set_registers(*id, registers));
+        for Thread { id, registers, blocked, since } in &threads {
+            result = result.and(ptrace::set_registers(*id, &restart::tagged(*registers, *since)));
             result = result.and(ptrace::set_signal_mask(*id, *blocked));
         }
         if self.stop_deferred.get() {
@@ -658,30 +661,6 @@ impl Drop for Tracee {
             while matches!(next_event(self.pid, Some(deadline)), Ok(WaitState::Stopped(..))) {}
         }
     }
-}
-
-/// Whether the kernel repeats the thread's system call when it resumes.
-pub(crate) fn is_restarting(registers: &Registers) -> bool {
-    registers.orig_rax as i64 >= 0 && (RESTART_FROM_BLOCK..=-512).contains(&(registers.rax as i64))
-}
-
-/// Makes an interrupted call start again, wherever the thread resumes.
-fn make_restartable(registers: &mut Registers) {
-    match (registers.orig_rax as i64, registers.rax as i64) {
-        (..0 | libc::SYS_restart_syscall | libc::SYS_close, _) => return,
-        // The kernel has stored the remaining time of a sleep, if the caller asked for it.
-        (libc::SYS_nanosleep, RESTART_FROM_BLOCK) if registers.rsi != 0 => {
-            registers.rdi = registers.rsi;
-        }
-        (libc::SYS_clock_nanosleep, RESTART_FROM_BLOCK) if registers.r10 != 0 => {
-            registers.rdx = registers.r10;
-        }
-        (_, RESTART_FROM_BLOCK) => {}
-        // `epoll_wait` and others fail on any stop, even without a signal.
-        (_, result) if result == -i64::from(libc::EINTR) => {}
-        _ => return,
-    }
-    registers.rax = RESTART_UNLESS_HANDLED as u64;
 }
 
 pub(crate) fn open_memory(pid: u32) -> Result<File> {
@@ -742,26 +721,4 @@ pub(crate) fn vdso_code(pid: u32) -> Result<(u64, Vec<u8>)> {
     let mut code = vec![0; (vdso.range.end - vdso.range.start) as usize];
     task::read_memory(pid, vdso.range.start, &mut code)?;
     Ok((vdso.range.start, code))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn interrupted(call: i64, result: i64) -> Registers {
-        let zero = ptrace::registers_from_words([0; 27]);
-        let mut registers =
-            Registers { orig_rax: call as u64, rax: result as u64, rdx: 1, r10: 2, ..zero };
-        make_restartable(&mut registers);
-        registers
-    }
-
-    #[test]
-    fn interrupted_calls_restart_and_finished_calls_keep_their_result() {
-        assert_eq!(interrupted(libc::SYS_epoll_wait, -4).rax as i64, RESTART_UNLESS_HANDLED);
-        assert_eq!(interrupted(libc::SYS_close, -4).rax as i64, -4);
-        assert_eq!(interrupted(libc::SYS_read, 7).rax, 7);
-        assert_eq!(interrupted(-1, -4).rax as i64, -4);
-        assert_eq!(interrupted(libc::SYS_clock_nanosleep, RESTART_FROM_BLOCK).rdx, 2);
-    }
 }

@@ -82,6 +82,23 @@ pub fn read_to_string(task: u32, name: &str) -> io::Result<String> {
     String::from_utf8(read(task, name)?).map_err(io::Error::other)
 }
 
+/// The number and arguments of the system call in a line of `/proc/TASK/syscall`. `None` if the task is running.
+///
+/// A task that is blocked outside a call has the number -1.
+#[must_use]
+pub fn parse_call(line: &str) -> Option<(i64, Vec<u64>)> {
+    let mut words = line.split_ascii_whitespace();
+    let number = words.next().filter(|word| *word != "running")?.parse().unwrap_or(-1);
+    let argument = |word: &str| u64::from_str_radix(word.trim_start_matches("0x"), 16).ok();
+    Some((number, words.map_while(argument).collect()))
+}
+
+/// Applies [`parse_call`] to a task. `None` also if the task cannot be read.
+#[must_use]
+pub fn current_call(task: u32) -> Option<(i64, Vec<u64>)> {
+    parse_call(&read_to_string(task, "syscall").ok()?)
+}
+
 /// The target of the link `/proc/TASK/NAME`.
 pub(crate) fn read_link(task: u32, name: &str) -> io::Result<Vec<u8>> {
     match std::fs::read_link(format!("/proc/{task}/{name}")) {

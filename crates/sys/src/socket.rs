@@ -209,6 +209,13 @@ pub fn has_plain_options(socket: &impl AsFd) -> bool {
         && [libc::SO_RCVTIMEO, libc::SO_SNDTIMEO].into_iter().all(is_endless)
 }
 
+/// The value of `SO_RCVTIMEO` or `SO_SNDTIMEO`. `None` if it is not set, or the file is no socket.
+pub fn timeout(socket: &impl AsFd, option: i32) -> Option<Duration> {
+    let [low, high, microseconds, ..]: [u32; 5] = get(socket, libc::SOL_SOCKET, option).ok()?;
+    let seconds = Duration::from_secs(u64::from(high) << 32 | u64::from(low));
+    Some(seconds + Duration::from_micros(microseconds.into())).filter(|it| !it.is_zero())
+}
+
 /// `beyond`: there is one more byte of room, which nobody can write to.
 fn receive(socket: impl AsFd, buffer: &mut [u8], beyond: bool, flags: i32) -> Result<Heard> {
     let nowhere = std::ptr::without_provenance_mut(1);

@@ -247,10 +247,8 @@ fn end_pending_reads(process: u32, cookie: u64) -> Result<()> {
     const READS: [i64; 5] =
         [libc::SYS_read, libc::SYS_pread64, libc::SYS_readv, libc::SYS_preadv, libc::SYS_preadv2];
     // A running thread shows no call.
-    let may_read = |thread| {
-        let call = proc::text(thread, "syscall").unwrap_or_default();
-        call.split(' ').next().and_then(|it| it.parse().ok()).is_none_or(|it| READS.contains(&it))
-    };
+    let may_read =
+        |thread| dvs_sys::guest_file::current_call(thread).is_none_or(|it| READS.contains(&it.0));
     if task::threads(process).any(may_read) {
         Tracee::seize(process, cookie)?.release()?;
     }

@@ -566,6 +566,10 @@ impl Frozen {
             let identity = &self.spaces[index].space.identity;
             let clocks = vdso::dump(&self.tracees[index], &identity.vdso, &process)?;
             image.supplements.push(Supplement::Clocks(index, clocks));
+            let waits = self.tracees[index].threads.iter().zip(&process.threads);
+            image.supplements.extend(waits.filter_map(|(stopped, thread)| {
+                Some(Supplement::Waited(thread.id, stopped.since?.elapsed()))
+            }));
             let keys = ProtectionKeys::dump(&self.tracees[index], &self.spaces[index].keyed);
             image.supplements.extend(keys.map(|it| Supplement::ProtectionKeys(index, it)));
             image

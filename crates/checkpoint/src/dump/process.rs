@@ -3,7 +3,8 @@
 use super::Frozen;
 use crate::error::{Result, failed, shown, unsupported};
 use crate::image::{NamedFile, Process, Thread, Timer, TimerKind};
-use crate::tracee::{DATA, RESTART_FROM_BLOCK, Tracee, syscall};
+use crate::restart::RESTART_FROM_BLOCK;
+use crate::tracee::{DATA, Tracee, syscall};
 use crate::{Sandbox, proc};
 use dvs_sys::ptrace;
 use dvs_sys::task::{self, TaskStatus};
@@ -85,7 +86,7 @@ fn thread(tracee: &Tracee, sandbox: &dyn Sandbox, index: usize) -> Result<Thread
     let stopped = &tracee.threads[index];
     let (id, mut registers) = (stopped.id, stopped.registers);
     if registers.orig_rax as i64 >= 0 && registers.rax as i64 == RESTART_FROM_BLOCK {
-        // An earlier stop has replaced the call's number, so the call cannot be repeated.
+        // A stop signal or the cgroup freezer has replaced the call's number, so the call cannot be repeated.
         registers.rax = -libc::EINTR as u64;
     }
     syscall!(in index; tracee, SYS_prctl, libc::PR_GET_TID_ADDRESS, DATA)?;

@@ -380,7 +380,7 @@ impl<'a> Restorer<'a> {
             log::error!("the file of a moved Unix socket has a new inode number: {error}");
         }
         for (Target { tracee, .. }, process) in self.targets.iter_mut().zip(&image.processes) {
-            process::finish(tracee, process, signals)?;
+            process::finish(tracee, (&image, process), signals)?;
         }
         self.segments.clear();
         // Children first, so that no parent finds a child that is still traced.

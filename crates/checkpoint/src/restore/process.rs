@@ -2,7 +2,8 @@
 
 use super::{check_pid, clone, malformed};
 use crate::error::{Result, failed, unsupported};
-use crate::image::{Credentials, PendingSignal, Process, Thread, Timer, TimerKind};
+use crate::image::{Credentials, Image, PendingSignal, Process, Thread, Timer, TimerKind};
+use crate::restart::Waited;
 use crate::tracee::{DATA, Tracee, syscall};
 use crate::{Sandbox, registers};
 use dvs_sys::task::{self, TaskStatus};
@@ -242,7 +243,7 @@ pub(crate) fn arm_timer(tracee: &Tracee, timer: &Timer) -> Result<()> {
 /// Queues signals, starts timers and sets the registers that the threads resume with.
 pub(super) fn finish(
     tracee: &mut Tracee,
-    process: &Process,
+    (image, process): (&Image, &Process),
     signals: &[PendingSignal],
 ) -> Result<()> {
     for signal in signals.iter().filter(|signal| signal.pid == process.pid) {
@@ -273,6 +274,7 @@ pub(super) fn finish(
     for (stopped, thread) in tracee.threads.iter_mut().zip(&process.threads) {
         (stopped.registers, stopped.blocked) =
             (ptrace::registers_from_words(thread.registers), thread.blocked);
+        stopped.since = image.waited(thread.id).map(Waited::since);
     }
     Ok(())
 }

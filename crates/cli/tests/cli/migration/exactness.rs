@@ -99,6 +99,24 @@ fn state_moves_exactly_or_the_move_is_refused() {
     cluster.end();
 }
 
+#[test]
+fn relative_timeouts_expire_under_repeated_moves_and_checkpoints() {
+    needs_python!();
+    let cluster = Cluster::new("3");
+    let perform = |pid: &str, to: &str| {
+        if to != "leave-running" {
+            return migrate(&cluster, pid, to);
+        }
+        cluster.good(&["checkpoint", "create", "--leave-running", "it", "now"]);
+        cluster.0.output(&["checkpoint", "rm", "now"])
+    };
+    for route in ["leave-running", "n2 n1", "checkpoint"] {
+        let script = format!("python3 timeouts.py {route}");
+        assert_eq!(serve(&cluster, &[], &script, perform).0, "ok\n");
+    }
+    cluster.end();
+}
+
 /// Moves a program that calls `stat` without a pause, so that the freezes find it at any instruction.
 fn check_device_numbers(compiler: &str) {
     let cluster = Cluster::new("3");

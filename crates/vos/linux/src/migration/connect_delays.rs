@@ -1,7 +1,7 @@
 //! Delays Unix `connect` calls while a listener moves, because its name has no socket for a moment.
 
-use crate::supervisor::openings::call_of;
 use dvs_checkpoint::Queue;
+use dvs_sys::guest_file::current_call;
 use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::listener;
 use dvs_sys::process::pidfd_open;
@@ -29,7 +29,9 @@ impl Admitted {
     /// Whether its socket is not connected yet, and its thread may still be in the call.
     fn is_pending(self) -> bool {
         let is_in_call = |stat: TaskStat| match stat.state {
-            b'R' | b'S' | b'D' => call_of(self.thread).is_none_or(|it| it.0 == libc::SYS_connect),
+            b'R' | b'S' | b'D' => {
+                current_call(self.thread).is_none_or(|it| it.0 == libc::SYS_connect)
+            }
             _ => false,
         };
         let handle = || pidfd_open(TaskStatus::read(self.thread)?.process);

@@ -7,7 +7,7 @@
 
 use super::Personality;
 use super::interruption::let_go;
-use super::openings::call_of;
+use dvs_sys::guest_file::current_call;
 use dvs_sys::ptrace;
 use dvs_sys::task::{TaskStat, descendants, read_memory, threads};
 use std::sync::{Arc, Mutex};
@@ -47,7 +47,7 @@ impl Wait {
     }
 
     fn of_thread(thread: u32) -> Option<Wait> {
-        call_of(thread).and_then(|(number, arguments)| Wait::of(number, &arguments))
+        current_call(thread).and_then(|(number, arguments)| Wait::of(number, &arguments))
     }
 
     /// Lets the thread go on if its word has changed; whether it has. May wait for the word's page.

@@ -5,6 +5,7 @@
 use super::Personality;
 use super::shared::tell;
 use dvs_pm::placement::Policy;
+use dvs_sys::guest_file::{current_call, parse_call};
 use dvs_sys::task::{TaskMemory, TaskStat, TaskStatus};
 use std::time::Duration;
 
@@ -43,26 +44,13 @@ enum Place {
     Elsewhere,
 }
 
-/// Number and arguments of the call in a line; `None`: the thread runs.
-fn call(line: &str) -> Option<(i64, Vec<u64>)> {
-    let mut words = line.split_ascii_whitespace();
-    let number = words.next().filter(|word| *word != "running")?.parse().unwrap_or(-1);
-    let argument = |word: &str| u64::from_str_radix(word.trim_start_matches("0x"), 16).ok();
-    Some((number, words.map_while(argument).collect()))
-}
-
-/// The same of a thread, by its pid outside.
-pub(crate) fn call_of(thread: u32) -> Option<(i64, Vec<u64>)> {
-    call(&line(thread).ok()?)
-}
-
-/// The same of one that is about to wait for the file system.
+/// The call of a thread that is about to wait for the file system.
 pub(crate) fn call_of_waiting(thread: u32) -> Option<(i64, Vec<u64>)> {
-    call(&line_of_waiting(thread)?)
+    parse_call(&line_of_waiting(thread)?)
 }
 
 fn place(line: &str) -> Place {
-    let Some((number, arguments)) = call(line) else { return Place::Running };
+    let Some((number, arguments)) = parse_call(line) else { return Place::Running };
     let argument = |index: usize| arguments.get(index).copied().unwrap_or(0);
     // Flags are an `int`: the upper half means nothing.
     let flags = |index: usize| Place::Opens(argument(index) as u32 as i32);
@@ -130,7 +118,7 @@ pub(super) fn may_be_in(thread: u32, calls: &[i64]) -> bool {
 
 /// The signals that a thread waits for in sigwait(3). Meanwhile its status does not show them as blocked.
 pub(super) fn awaited_signals(thread: u32) -> Option<u64> {
-    let (libc::SYS_rt_sigtimedwait, arguments) = call_of(thread)? else { return None };
+    let (libc::SYS_rt_sigtimedwait, arguments) = current_call(thread)? else { return None };
     let mut set = [0; 8];
     dvs_sys::task::read_memory(thread, *arguments.first()?, &mut set).ok()?;
     Some(u64::from_ne_bytes(set))

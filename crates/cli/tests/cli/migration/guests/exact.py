@@ -906,6 +906,26 @@ def a_return_does_not_disturb_the_processes_that_it_pauses():
 
 
 @check
+def a_call_that_a_return_has_paused_continues_after_a_move():
+    reader, writer = os.pipe()
+
+    def polling():
+        os.mkdir('/tmp/polling')
+        same(libc.poll(ctypes.create_string_buffer(struct.pack('ihh', reader, select.POLLIN, 0)), 1, 1000000), 1)
+
+    def travel():
+        threading.Thread(target=time.sleep, args=[1000], daemon=True).start()
+        move('n2')
+        move('n1')
+    pid, wait = spawn(polling)
+    await_file('/tmp/polling')
+    spawn(travel)[1]()
+    move('n2', pid)
+    os.write(writer, b'.')
+    wait()
+
+
+@check
 def a_read_that_waits_during_the_pre_copy_keeps_its_data():
     """A read from a proxy file pins its buffer, so the data arrives without a page fault."""
     reader, writer = os.pipe()
