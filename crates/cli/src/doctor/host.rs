@@ -6,8 +6,10 @@ use crate::doctor::{Line, Verdict};
 use dvs_container::cgroup::unit;
 use std::path::{Path, PathBuf};
 
+const DELEGATION: &str = "cgroup delegation";
+
 /// Everything here.
-pub(crate) fn look(uid: u32) -> Vec<Line> {
+pub(crate) fn look(uid: u32, has_cgroups: bool) -> Vec<Line> {
     let read = |path: &str| dvs_sys::text::read(path).unwrap_or_default();
     let present = |name: &str| {
         let folders = std::env::var_os("PATH").unwrap_or_default();
@@ -19,7 +21,14 @@ pub(crate) fn look(uid: u32) -> Vec<Line> {
     let is_in_leaf = own.trim_end().ends_with(unit::LEAF);
     vec![
         id_helpers(uid, present("newuidmap") && present("newgidmap")),
-        delegation(uid, &own, is_in_leaf || unit::own().is_some()),
+        if has_cgroups {
+            delegation(uid, &own, is_in_leaf || unit::own().is_some())
+        } else {
+            let sentence =
+                "Limits need a cgroup file system: mount -t cgroup2 none /sys/fs/cgroup."
+                    .to_owned();
+            Line { name: DELEGATION.to_owned(), verdict: Verdict::Limited, sentence }
+        },
         apparmor(dvs_sys::apparmor::obstacle()),
         inotify(
             number("/proc/sys/fs/inotify/max_user_instances"),
@@ -61,7 +70,7 @@ fn delegation(uid: u32, own: &str, has_unit: bool) -> Line {
     let unhindered = own.lines().any(|line| line == "0::/" || line.contains(":memory:"));
     let user = if uid == 0 { "" } else { " --user" };
     line(
-        "cgroup delegation",
+        DELEGATION,
         has_unit || (uid == 0 && unhindered),
         "This user may set limits (--cpus, --memory, --pids).".to_owned(),
         format!(

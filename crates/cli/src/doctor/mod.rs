@@ -141,7 +141,8 @@ fn look() -> Vec<Line> {
     lines.push(open_files(descriptors));
     lines.push(pid_space(&read("/proc/sys/kernel/pid_max")));
     lines.push(user(process::effective_ids().0));
-    lines.extend(host::look(process::effective_ids().0));
+    let has_cgroups = nodes::features().cgroups != dvs_sys::features::CgroupFlavour::None;
+    lines.extend(host::look(process::effective_ids().0, has_cgroups));
     lines.extend(Vos::ALL.iter().map(|vos| guest(*vos)));
     let reached = engine().all_nodes();
     lines.push(daemons(&reached));
