@@ -2,6 +2,7 @@
 import hashlib
 import math
 import os
+import select
 import time
 
 CLOCKS = [time.CLOCK_MONOTONIC, time.CLOCK_BOOTTIME, time.CLOCK_PROCESS_CPUTIME_ID, time.CLOCK_THREAD_CPUTIME_ID]
@@ -20,4 +21,5 @@ while True:
     if time.monotonic() > printed + 1:
         printed = time.monotonic()
         print(os.uname().release, flush=True)
-    time.sleep(0.02)
+    # A move restarts this call with a tag in its number, which every kernel must ignore.
+    select.poll().poll(200)
