@@ -80,8 +80,8 @@ provide_redis() {
     umoci config --image oci:redis --config.volume /data --config.workingdir /data
     provide redis
 }
-provide_numpy() {
-    take numpy /usr/bin/{python3,xz} "$(python3 -c 'import os; print(os.path.dirname(os.__file__))')"/{*.py,collections,ctypes,encodings,importlib,json,lib-dynload,logging,re,sqlite3,urllib} \
+provide_numpy() { # With the bytecode, because compiling it in a replicated container takes many seconds.
+    take numpy /usr/bin/{python3,xz} "$(python3 -c 'import os; print(os.path.dirname(os.__file__))')"/{*.py,__pycache__,collections,ctypes,encodings,importlib,json,lib-dynload,logging,re,sqlite3,urllib} \
         /usr/lib/python3/dist-packages/numpy
     find numpy -name tests -prune -exec rm -r {} +
     cp "$here/../failover/compute.py" numpy

@@ -43,6 +43,7 @@ echo '== the results of undisturbed runs'
 periodic numpy -v work:/data -- sh -c 'python3 /compute.py /data >/result'
 periodic xz --tmpfs /scratch -- sh -c 'exec 5>/scratch/gone; rm /scratch/gone; mkdir -p /data; echo >>/data/starts; i=0
     until [ -e /enough ]; do seq $((i + 1)) $((i += 3000)); echo $i >/count; sleep 0.05; done | /usr/bin/xz -1 >/numbers.xz'
+eventually inside numpy test -e /data/step
 for ((loss = 0; loss < losses; loss++)); do lose_home numpy xz; done
 eventually has_recent_checkpoint numpy
 says 0 'checkpoint' on "$(home 1 numpy)" ls

@@ -4,7 +4,7 @@
 take() { # ROOT PATH...: copies files of the host, with the libraries that they need
     mkdir -p "$1"
     { find -L "${@:2}" -type f \( -perm -100 -o -name '*.so' \) -exec ldd {} + 2>/dev/null || true; } |
-        sed -n 's|^\t[^/]*\(/[^ ]*\) (.*|\1|p' | sort -u | xargs cp -rLu --parents -t "$1" "${@:2}"
+        sed -n 's|^\t[^/]*\(/[^ ]*\) (.*|\1|p' | sort -u | xargs cp -rLu --preserve=timestamps --parents -t "$1" "${@:2}"
 }
 make_base() { # makes the OCI layout oci:base, with busybox and the user app
     take base /bin/busybox
