@@ -71,18 +71,21 @@ fn a_placed_program_that_reads_the_same_bytes_as_its_parent_is_ended() {
 #[test]
 fn no_byte_of_a_socket_is_read_twice_unnoticed() {
     needs_python!();
-    let script = "import os, socket, subprocess
+    let script = "import os, socket, subprocess, sys
 ours, theirs = socket.socketpair()
 ours.send(b'ab')
-child = subprocess.Popen(['bash', '-c', 'until read -t 0; do :; done; : >sent; until [ -e read ]; do :; done; read -n 1; echo $REPLY'], stdin=theirs)
+child = subprocess.Popen(['bash', '-c', 'until read -t 0; do :; done; : >sent; until [ -e read ]; do :; done; read -n 1; echo $REPLY' + sys.argv[1]], stdin=theirs)
 while not os.path.exists('sent'): pass
 theirs.recv(1), open('read', 'w').close()
 print(child.wait())";
-    let ran = World::new()
-        .output(&["run", "--nodes", "2", "--place", "spread", "--", "python3", "-c", script]);
-    // The origin may notice in time that the child's copy is outdated, and recall it.
-    let is_ended = ran.out.ends_with("-9\n") && ran.err.contains("have read the same bytes");
-    assert!(is_ended || ran.out == "b\n0\n", "{ran:?}");
+    // The second child is still writing when it is killed.
+    for rest in ["", "; while [ $REPLY = a ]; do echo a; done"] {
+        let place = ["run", "--nodes", "2", "--place", "spread", "--"];
+        let ran = World::new().output(&[&place[..], &["python3", "-c", script, rest]].concat());
+        // The origin may notice in time that the child's copy is outdated, and recall it.
+        let is_ended = ran.out.ends_with("-9\n") && ran.err.contains("have read the same bytes");
+        assert!(is_ended || ran.out == "b\n0\n", "{ran:?}");
+    }
 }
 
 #[test]

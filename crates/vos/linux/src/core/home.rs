@@ -183,6 +183,8 @@ struct Entry {
     /// Ticks that are left for draining, where that is bounded: see [`DRAIN_TICKS`].
     patience: Option<u8>,
     retries_left: u8,
+    /// See [`Home::reject`].
+    is_rejected: bool,
 }
 
 /// All placements of one node's programs.
@@ -249,6 +251,7 @@ impl Home {
     pub fn waits_for(&self, placement: Placement) -> bool {
         self.open.get(&placement).is_some_and(|entry| match entry.state {
             State::Draining { .. } => entry.patience.is_some(),
+            State::Ghost | State::Returning => entry.is_rejected,
             state => state == State::Orphan,
         })
     }
@@ -289,6 +292,25 @@ impl Home {
             .iter()
             .filter(|(_, entry)| entry.state == State::Ghost)
             .map(|(placement, entry)| (entry.pid, entry.node, *placement))
+    }
+
+    /// Makes a program whose result is wrong count as killed, whatever its exit status. Its ghost still waits for its
+    /// end and its output. Returns the node that must abort it, or `None` if it is neither running nor draining.
+    pub fn reject(&mut self, placement: Placement) -> Option<u16> {
+        let entry = self.open.get_mut(&placement)?;
+        match &mut entry.state {
+            State::Ghost => {}
+            State::Draining { status } if *status != MOVED => *status = KILLED,
+            _ => return None,
+        }
+        (entry.is_rejected, entry.retries_left) = (true, 0);
+        Some(entry.node)
+    }
+
+    /// Whether [`Home::reject`] has accepted this placement.
+    #[must_use]
+    pub fn is_rejected(&self, placement: Placement) -> bool {
+        self.open.get(&placement).is_some_and(|entry| entry.is_rejected)
     }
 
     /// One event; the commands are to be carried out in order.
@@ -363,6 +385,7 @@ impl Home {
             lost: false,
             patience: None,
             retries_left: self.retried.remove(&pid).unwrap_or(self.retry_limit),
+            is_rejected: false,
         };
         self.open.insert(placement, entry);
         self.by_pid.insert(pid, placement);
@@ -482,6 +505,10 @@ impl Home {
             return Vec::new();
         }
         match entry.state {
+            State::Ghost | State::Returning if entry.is_rejected => {
+                entry.state = State::Draining { status: KILLED };
+                vec![Command::Drain(placement)]
+            }
             State::Ghost | State::Returning => {
                 entry.state = State::Draining { status };
                 if libc::WIFSIGNALED(status) {
@@ -565,10 +592,10 @@ impl Home {
     fn tick(&mut self) -> Vec<Command> {
         let mut commands = Vec::new();
         for (placement, entry) in &mut self.open {
+            let abort = Command::Abort { node: entry.node, placement: *placement };
             match (entry.state, &mut entry.patience) {
-                (State::Orphan, _) => {
-                    commands.push(Command::Abort { node: entry.node, placement: *placement });
-                }
+                (State::Orphan, _) => commands.push(abort),
+                (State::Ghost | State::Returning, _) if entry.is_rejected => commands.push(abort),
                 // The rest of its output still follows.
                 (State::Draining { status }, Some(0)) => {
                     entry.state = State::Ending;
@@ -640,6 +667,29 @@ mod tests {
             let finish = vec![Command::Finish { pid: 50, status }];
             let (last, drained) = (home.step(Event::Tick), home.step(Event::Drained(placement)));
             assert_eq!((last, drained), if bounded { (finish, vec![]) } else { (vec![], finish) });
+        }
+    }
+
+    #[test]
+    fn a_rejected_program_counts_as_killed_after_its_output() {
+        for (status, has_ended) in [(0, true), (0, false), (KILLED, false), (MOVED, false)] {
+            let (mut home, placement) = (Home::new(1), Placement(1));
+            exec(&mut home, 50, 50, 1);
+            home.step(Event::Prepared(placement));
+            home.step(Event::Converted { pid: 50 });
+            let ended = Event::Ended { from: 2, placement, status };
+            if has_ended {
+                home.step(ended);
+            }
+            assert_eq!(home.reject(placement), Some(2));
+            if !has_ended {
+                assert!(home.waits());
+                assert_eq!(home.step(Event::Tick), vec![Command::Abort { node: 2, placement }]);
+                assert_eq!(home.step(ended), vec![Command::Drain(placement)]);
+            }
+            assert!(!home.waits(), "no timeout overtakes the output");
+            let finish = Command::Finish { pid: 50, status: KILLED };
+            assert_eq!(home.step(Event::Drained(placement)), vec![finish]);
         }
     }
 

@@ -251,6 +251,9 @@ impl Personality {
     /// Ends a placed program that has read the same bytes of a pipe or socket as a process of this node.
     pub fn end_for_double_read(&self, program: dvs_carry::ProgramKey) {
         let placement = crate::core::Placement(program.number);
+        if self.home.lock().unwrap().is_rejected(placement) {
+            return;
+        }
         let ghost = self.ghosts.lock().unwrap().of(placement).map(|it| (it.process, it.handle()));
         let Some((status, handle)) =
             ghost.and_then(|(process, handle)| Some((TaskStatus::read(process).ok()?, handle)))
@@ -265,7 +268,13 @@ impl Personality {
         if let Ok(parent) = TaskStatus::read(status.parent) {
             tell(&parent, line);
         }
-        let _ = pidfd_send_signal(handle.as_fd(), libc::SIGKILL);
+        // A ghost that died first would show the end while the program still runs.
+        let Some(node) = self.home.lock().unwrap().reject(placement) else {
+            let _ = pidfd_send_signal(handle.as_fd(), libc::SIGKILL);
+            return;
+        };
+        self.post(node, &crate::messages::Note::Abort(placement));
+        self.want_ticks();
     }
 
     fn address(&self, call: &Notification, side: Side) -> Option<Thing> {
