@@ -43,6 +43,11 @@ pub fn run(machine: &Machine, command: Vec<OsString>) -> Outcome {
     };
     let last = log.last.map(|line| format!(" ({line})")).unwrap_or_default();
     match (log.panic, end) {
+        (Some(reason), End::Closed | End::Failed(_)) if reason.contains(MEMORY_PANIC) => {
+            let message =
+                "the guest ran out of memory, so its kernel stopped; give more with --memory";
+            Outcome { exit: 137, message: Some(message.into()) }
+        }
         (Some(reason), _) => Outcome::failed(format!("the guest's kernel panicked: {reason}")),
         (None, End::Signal(signal)) => Outcome { exit: 128 + signal as u8, message: None },
         (None, End::Failed(error)) => {
@@ -64,6 +69,8 @@ pub fn run(machine: &Machine, command: Vec<OsString>) -> Outcome {
     }
 }
 
+/// The kernel panics with this if memory runs out and it finds no process to kill.
+const MEMORY_PANIC: &str = "deadlocked on memory";
 const KERNEL_HINT: &str = "give a User-Mode Linux kernel with hostfs and serial lines built in";
 
 /// Why a guest did not report its command's end.

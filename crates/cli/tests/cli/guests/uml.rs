@@ -142,6 +142,8 @@ fn every_failure_is_one_line() {
     run(&[], "echo c >/proc/sysrq-trigger").complains(125, &["panicked", "sysrq"]);
     if dvs_sys::process::effective_ids().0 == 0 {
         run(&["-m", "64m"], "exec tail /dev/zero").complains(137, &["out of memory", "--memory"]);
+        let unkillable = "echo -1000 >/proc/self/oom_score_adj; exec tail /dev/zero";
+        run(&["-m", "64m"], unkillable).complains(137, &["out of memory", "kernel stopped"]);
     }
     world.nothing_left();
 }
