@@ -166,7 +166,7 @@ impl Store {
         self.folder.join("log")
     }
 
-    /// The catalog as of the last change of its names, with revision 0. It tells which names are taken while no
+    /// The catalog as of the last change of a placement, with revision 0. It tells which names are taken while no
     /// leader answers.
     #[must_use]
     pub fn catalog(&self) -> Catalog {

@@ -6,6 +6,7 @@ use dvs_api::replication::{Catalog, Placement, Update};
 use dvs_api::sync::lock;
 use dvs_cluster::membership::store::Store;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 impl Host {
     pub(crate) fn fresh_catalog(self: &Arc<Self>) -> Result<Arc<Catalog>, Failure> {
@@ -44,24 +45,34 @@ impl Host {
     }
 
     pub(super) fn watch_catalog(self: &Arc<Self>) {
-        let names = |catalog: &Catalog| {
-            Vec::from_iter(catalog.existing().map(|it| (it.id, it.name.clone())))
-        };
-        let mut stored = names(&self.replication.catalog());
+        let mut seen = self.replication.catalog();
         while let Ok(coordinator) = self.coordinator() {
             coordinator
                 .watch_catalog(self.replication.catalog().revision)
                 .into_iter()
                 .for_each(|it| self.learn(it));
-            let catalog = self.replication.catalog();
-            if names(&catalog) != stored && !self.is_stopping() {
-                match Store::below(&self.config().state).set_catalog(&catalog) {
-                    Ok(()) => stored = names(&catalog),
-                    Err(error) => log::warn!(
-                        "cannot store the names of replicated containers and volumes: {error}"
-                    ),
+            let previous = std::mem::replace(&mut seen, self.replication.catalog());
+            // A slow disk must not delay the news of a lost home.
+            if seen.placements != previous.placements
+                && !self.replication.is_store_queued.swap(true, SeqCst)
+            {
+                let host = Arc::clone(self);
+                if !crate::shim::spawn("store-catalog", move || host.store_catalog()) {
+                    self.replication.is_store_queued.store(false, SeqCst);
                 }
             }
+        }
+    }
+
+    /// Stores the catalog, which a restarted daemon shows until it reaches the cluster.
+    fn store_catalog(&self) {
+        let _storing = lock(&self.replication.storing);
+        self.replication.is_store_queued.store(false, SeqCst);
+        if !self.is_stopping()
+            && let Err(error) =
+                Store::below(&self.config().state).set_catalog(&self.replication.catalog())
+        {
+            log::warn!("cannot store the list of replicated containers and volumes: {error}");
         }
     }
 

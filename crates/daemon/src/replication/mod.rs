@@ -23,6 +23,7 @@ use dvs_api::replication::{Catalog, Safeguards};
 use dvs_api::sync::lock;
 use dvs_store::folders::Folders;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex};
 
 /// How many of a new folder's copies must be made at once. The others follow when hosts return.
@@ -51,6 +52,10 @@ pub(crate) struct Replication {
     catalog: Mutex<Arc<Catalog>>,
     /// Wakes the reconciler.
     changed: Condvar,
+    /// Held while the catalog is written to the disk.
+    storing: Mutex<()>,
+    /// A thread waits for `storing`, and will write the newest catalog.
+    is_store_queued: AtomicBool,
     slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
     /// By id, with the catalog's revision when they were read.
     safeguards: Mutex<(u64, BTreeMap<u64, Safeguards>)>,
