@@ -1,6 +1,7 @@
 //! The cluster's consensus and what is built on it, with real daemons on hosts that are network namespaces.
 
 mod commands;
+mod copies;
 mod histories;
 mod levels;
 mod members;

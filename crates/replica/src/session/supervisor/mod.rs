@@ -208,8 +208,7 @@ impl Supervisor {
         for (_, peer) in self.peers.iter_mut().filter(|(node, _)| current.contains(node)) {
             (peer.failures, peer.error, peer.is_distrusted) = (0, None, false);
         }
-        let admitted =
-            if self.commit() { &current & &self.placement.in_sync } else { BTreeSet::new() };
+        let admitted = self.admit(&current);
         let failing = self
             .peers
             .iter()
@@ -262,6 +261,21 @@ impl Supervisor {
         {
             self.checkpoints.recorded(generation);
         }
+    }
+
+    /// Commits the list of backups, and returns those of `current` that the cluster counts.
+    ///
+    /// A host can release its old copy just after it has accepted the stream. The cluster then leaves it out of every
+    /// list, until a new connection registers the copy again.
+    fn admit(&mut self, current: &BTreeSet<u16>) -> BTreeSet<u16> {
+        if !self.commit() {
+            return BTreeSet::new();
+        }
+        for node in current - &self.placement.in_sync {
+            log::info!("the copy of {} on node {node} is not registered", self.placement);
+            self.detach(node);
+        }
+        current & &self.placement.in_sync
     }
 
     /// Returns whether the cluster has the list of backups.
@@ -349,12 +363,13 @@ impl Supervisor {
                 state.queues.backups().get(node),
                 peer.link.as_ref().filter(|it| it.is_attached.load(SeqCst)),
             );
+            let is_current = link.and(backup).is_some_and(|it| it.phase == Phase::InSync);
             let status = BackupStatus {
-                is_current: link.and(backup).is_some_and(|it| it.phase == Phase::InSync),
+                is_current,
                 is_resyncing: backup.is_some_and(|it| it.phase != Phase::InSync),
                 lag_bytes: backup.map_or(0, |it| it.bytes as u64),
                 resync_bytes: peer.resync_bytes + link.map_or(0, |it| it.resync_bytes.load(SeqCst)),
-                error: peer.error.clone(),
+                error: peer.error.clone().filter(|_| !is_current),
             };
             (*node, status)
         };
