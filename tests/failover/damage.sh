@@ -9,8 +9,8 @@ on 1 run -d --name db --copies 3 --restart always --stop-timeout 0 --image base 
 in_db() { on 2 exec db -- sh -ec "$1"; }
 root=replicas/$(placement 1 data .id)/files/root
 file() { echo "$top/state$1/$root/$2"; } # HOST NAME
-recovered() {
-    power_on 1 2 3 >/dev/null
+recovered() { # HOST...: which are off
+    power_on "$@" >/dev/null
     eventually in_db 'touch alive; sync alive'
     eventually holds 'all(.state == "healthy" and .home != null)' on 2 copies ls --json
     await_cluster
@@ -24,7 +24,7 @@ snapshot_disk "$old"
 in_db 'echo friday >orders; sync orders'
 power_off 1 2 3
 restore_disk "$old"
-recovered
+recovered 1 2 3
 prints friday in_db 'cat orders'
 everywhere orders friday
 
@@ -34,7 +34,7 @@ old=$(home 2 db)
 power_off 1 2 3
 attach_disk "$old" && rm "$(file "$old" recent)"
 attach_disk "$(next "$old")" && echo bad >"$(file "$(next "$old")" archive)"
-recovered
+recovered 1 2 3
 prints 'paid old' in_db 'cat recent archive'
 everywhere recent paid
 everywhere archive old
@@ -44,9 +44,36 @@ in_db 'sync -f .'
 old=$(home 2 db)
 power_off 1 2 3
 attach_disk "$old" && rm "$(file "$old" archive)"
-recovered
+recovered 1 2 3
 eventually in_db 'grep -qx old archive'
 everywhere archive old
+
+echo '== the home has a damaged sector in a file that is being written, and each backup has other unsynced writes'
+in_db 'seq 1000 >table; sync -f .; dd if=table of=table bs=1 count=1 conv=notrunc,fsync 2>/dev/null'
+old=$(home 2 db) other=$(next "$old")
+power_off 1 2 3
+overwrite() { # HOST SECTOR...
+    attach_disk "$1"
+    for sector in "${@:2}"; do echo junk | dd of="$(file "$1" table)" bs=512 seek="$sector" conv=notrunc status=none; done
+}
+overwrite "$old" 0
+overwrite "$other" 1 2
+overwrite "$(next "$other")" 3 4
+recovered 1 2 3
+in_db 'seq 1000 | cmp - table'
+
+echo '== two disks are restored to the instant before the last sync, and the third host returns late'
+in_db 'touch job; sync -f .; echo saturday >orders; rm job; sync orders .'
+power_off 1 2 3
+for host in 1 2 3; do attach_disk "$host"; rm -rf "$(file "$host" ../../set-aside)"; done
+for host in 1 2; do echo friday | tee "$(file "$host" job)" >"$(file "$host" orders)"; done
+cp "$(file 1 ../../generation)" "$(file 3 ../../generation)" # The power cut came before it was flushed.
+power_on 1 2 >/dev/null
+eventually in_db 'touch alive; sync alive'
+recovered 3
+aside=$(placement 2 data '.set_aside[] | select(.node == "n3").path')
+prints saturday cat "$aside"/*-orders
+says 0 $'/job\tnothing' cat "$aside/paths.txt"
 
 echo '== the home dies while the copies catch up over a slow link'
 in_db 'head -c 2000000 /dev/urandom >large; sync large .'

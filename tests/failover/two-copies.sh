@@ -24,6 +24,7 @@ eventually cmp "$(file "$first" orders)" "$(file "$second" orders)"
 aside=$(placement 3 pair '.set_aside[0].path')
 prints 'junk paid' sort "$(file "$first" orders)" "$aside"/*-orders
 says 0 "has set aside its version in $aside" on 3 copies ls
+says 0 "has set aside its version in $aside" on 3 doctor --cluster
 
 echo '== a rebooted copy waits for a second one'
 in_pair() { on "$first" run --nodes 1 --pull never --image base -v pair:/pair -w /pair -- sh -ec "$1"; }

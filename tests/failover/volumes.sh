@@ -26,6 +26,9 @@ damage "$backup" 3000000
 rm "$(folder "$other" data)/sum"
 says 0 'on node n1 was repaired from a backup' on 2 fs check volume:data
 for host in 1 "$backup" "$other"; do prints 'big: OK' env -C "$(folder "$host" data)" md5sum -c sum; done
+aside=$(placement 1 data '.set_aside[] | select(.node == "n1").path')
+grep -q damage "$aside"/*-big || die "the home's version was not set aside"
+rm -r "$aside"
 says 0 '3 copies compared, 0 repaired' on 1 fs check writer
 
 echo '== a backup is lost, and the spare host has a full disk'

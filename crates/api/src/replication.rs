@@ -128,10 +128,12 @@ pub struct Choice {
 }
 
 impl Safeguards {
-    /// Whether a host's copy, which has this generation, may hold synced data that the other copies lack.
+    /// Whether a host's copy may hold synced data that the other copies lack.
+    ///
+    /// Its generation cannot rule that out, because a power cut can lose the generation of the last syncs.
     #[must_use]
-    pub fn is_disputed(&self, node: u16, generation: Position) -> bool {
-        self.absent.get(&node).is_some_and(|it| !it.was_compared || generation > it.generation)
+    pub fn is_disputed(&self, node: u16, _generation: Position) -> bool {
+        self.absent.contains_key(&node)
     }
 }
 

@@ -168,7 +168,7 @@ impl Applier {
         }
     }
 
-    fn find(&self, Target { id, path }: Target<'_>) -> Result<OwnedFd> {
+    pub(crate) fn find(&self, Target { id, path }: Target<'_>) -> Result<OwnedFd> {
         if let Some(file) = self.alias(id)? {
             return Ok(file);
         }
@@ -238,6 +238,20 @@ impl Applier {
         self.install(path)
     }
 
+    /// Whether `old` can stand for an object that has no alias yet.
+    fn fits(&self, old: &Object, new: &Object) -> bool {
+        (old.kind(), &old.target) == (new.kind(), &new.target)
+            && !self.aliases.contains_key(&old.id.0)
+    }
+
+    /// Whether `old` stays at its path when [`Change::Ensure`] asks for `new` there.
+    pub(crate) fn keeps(&self, old: &Object, new: &Object) -> Result<bool> {
+        Ok(match self.alias(new.id)? {
+            Some(file) => hostfile::status(file.as_fd())?.inode == old.id.0,
+            None => self.fits(old, new),
+        })
+    }
+
     fn ensure(&mut self, path: &[u8], object: &Object) -> Result<()> {
         if let Some(file) = self.alias(object.id)? {
             self.discard(NEW)?;
@@ -250,11 +264,7 @@ impl Applier {
             self.install(path)?;
             return set_attributes(file.as_fd(), object);
         }
-        let fits = |old: &Object| {
-            (old.kind(), &old.target) == (object.kind(), &object.target)
-                && !self.aliases.contains_key(&old.id.0)
-        };
-        if !self.root.find(path)?.is_some_and(|(_, old)| fits(&old)) {
+        if !self.root.find(path)?.is_some_and(|(_, old)| self.fits(&old, object)) {
             self.is_resyncing.then_some(()).ok_or_else(absent)?;
             self.stage(object)?;
             self.install(path)?;

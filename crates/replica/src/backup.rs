@@ -7,6 +7,7 @@ use crate::dirty::history::Run;
 use crate::dirty::regions::Region;
 use crate::folder::is_absent;
 use crate::frames;
+use crate::generation::is_blank;
 use crate::tracker::{Proof, Tracker};
 use crate::undo::{self, Undo};
 use dvs_api::coordination::{read_frame, write_frame};
@@ -175,12 +176,13 @@ impl<'a> Receiver<'a> {
     }
 
     fn change_files(&mut self, change: &Change<'_>, answers: &mut Vec<Inspection>) -> Result<()> {
+        // The undo log comes first, because setting an object aside can remove it.
+        self.undo.iter_mut().for_each(|it| it.before(&self.applier, change, self.is_patching));
         match (change, &mut self.aside) {
-            (Change::SetAside(is_on), _) => self.sets_aside = *is_on,
-            (_, Some(aside)) if self.sets_aside => aside.before(&self.applier.root, change)?,
+            (Change::SetAside(is_on), _) if self.is_patching => self.sets_aside = *is_on,
+            (_, Some(aside)) if self.sets_aside => aside.before(&self.applier, change)?,
             _ => {}
         }
-        self.undo.iter_mut().for_each(|it| it.before(&self.applier, change, self.is_patching));
         let result = self.applier.apply(change, answers);
         self.undo.iter_mut().for_each(|it| it.after(&self.applier, change));
         // The copy lacks something that it should have, so it may differ outside its dirty regions.
@@ -197,6 +199,11 @@ impl<'a> Receiver<'a> {
                 (self.is_resyncing, self.sets_aside) = (true, copy.description().is_disputed);
                 tracker.iter().for_each(|it| it.log.end_run());
                 copy.update(|it| it.is_complete = false)
+            }
+            // The dispute is stored, so that it outlasts an interrupted resynchronisation.
+            (Change::SetAside(true), _) if self.is_resyncing => {
+                self.sets_aside |= !is_blank(copy);
+                copy.update(|it| it.is_disputed |= self.sets_aside)
             }
             (Change::EndResync, _) => {
                 (self.is_resyncing, self.sets_aside, self.has_caught_up) = (false, false, true);

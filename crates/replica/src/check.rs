@@ -2,6 +2,7 @@
 //!
 //! The home's version counts, unless a majority disagrees with it or it is known to be damaged.
 
+use crate::aside::Aside;
 use crate::change::Inspection;
 use crate::dirty::regions::{EXTENT, Region};
 use crate::folder::{self, absent, join, window};
@@ -88,6 +89,7 @@ impl Stream {
             Region::Attributes | Region::Entries => u64::MAX..u64::MAX,
         };
         let (mut pending, mut found) = (vec![(top.to_vec(), bytes.start)], Differences::default());
+        let mut aside = self.copy_folder.clone().map(Aside::new);
         while !pending.is_empty() {
             let (began, mut asked) = (Instant::now(), Vec::new());
             for (path, offset) in pending.split_off(pending.len().saturating_sub(BATCH)) {
@@ -108,7 +110,13 @@ impl Stream {
                     Suspicion::Gaps => theirs.iter().all(|it| has_gap(&own, &it.1)),
                     Suspicion::Everywhere => true,
                 };
-                self.judge((&path, offset), (&own, is_suspect), &theirs, pace, &mut found)?;
+                self.judge(
+                    (&path, offset),
+                    (&own, is_suspect),
+                    &theirs,
+                    pace,
+                    (&mut found, &mut aside),
+                )?;
                 let all = || theirs.iter().map(|it| &it.1).chain([&own]);
                 pending.extend(
                     BTreeSet::from_iter(all().flat_map(|it| &it.names))
@@ -141,7 +149,7 @@ impl Stream {
         (own, is_damaged): (&Inspection, bool),
         theirs: &[(u16, Inspection)],
         pace: Pace,
-        found: &mut Differences,
+        (found, aside): (&mut Differences, &mut Option<Aside>),
     ) -> Result<()> {
         let objects = Vec::from_iter(theirs.iter().map(|(node, it)| (*node, metadata(it))));
         if outvoter(&metadata(own), is_damaged, &objects).is_some() {
@@ -156,7 +164,7 @@ impl Stream {
             let hashes = Vec::from_iter(hashes.filter(|it| it.1 != unreadable));
             if let Some(node) = outvoter(right, is_damaged || *right == unreadable, &hashes) {
                 let _guard = self.lock_for(pace)?;
-                self.restore_chunk(node, path, offset)?;
+                self.restore_chunk(node, path, offset, aside)?;
                 note(&mut found.repaired, path);
                 *right = hashes.into_iter().find(|it| it.0 == node).and_then(|it| it.1);
             }
@@ -169,12 +177,21 @@ impl Stream {
         Ok(())
     }
 
-    /// Replaces one chunk at the home with a backup's, under the folder's lock.
-    fn restore_chunk(&self, node: u16, path: &[u8], offset: u64) -> Result<()> {
+    /// Replaces one chunk at the home with a backup's, under the folder's lock. The old one is set aside.
+    fn restore_chunk(
+        &self,
+        node: u16,
+        path: &[u8],
+        offset: u64,
+        aside: &mut Option<Aside>,
+    ) -> Result<()> {
         let answer = self.inspect(node, path, offset, true);
         self.flush();
         let (theirs, (fd, object)) =
             (answer.recv().map_err(|_| detached())?, self.root.find(path)?.ok_or_else(absent)?);
+        if let Some(aside) = aside {
+            aside.before_write((path, fd.as_fd()), offset, &theirs.data)?;
+        }
         let file = folder::open(fd.as_fd(), libc::O_WRONLY)?;
         file.write_all_at(&theirs.data, offset)?;
         // The file's checksums are valid for this time.

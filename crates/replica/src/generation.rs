@@ -4,7 +4,7 @@
 
 use crate::change::encode;
 use dvs_api::sync::lock;
-use dvs_store::replicas::Position;
+use dvs_store::replicas::{LocalCopy, Position};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::Result;
@@ -41,6 +41,12 @@ struct State {
 #[must_use]
 pub fn generation_of(folder: &Path) -> Position {
     read(folder).synced
+}
+
+/// Whether a copy is new or was wiped. One that has become empty through removals is not.
+#[must_use]
+pub fn is_blank(copy: &LocalCopy) -> bool {
+    copy.is_empty() && generation_of(&copy.folder) == Position::default()
 }
 
 fn read(folder: &Path) -> Stamp {

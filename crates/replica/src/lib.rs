@@ -36,6 +36,6 @@ mod tracking;
 pub mod undo;
 mod worklist;
 
-pub use generation::generation_of;
+pub use generation::{generation_of, is_blank};
 pub use resync::send_folder;
 pub use tracker::Proof;

@@ -13,7 +13,7 @@ use dvs_store::replicas::Position;
 use std::collections::{BTreeMap, HashSet};
 use std::io::{self, BufReader, Result};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -31,6 +31,8 @@ pub(crate) type Item = Arc<(Vec<u8>, Option<Sender<Inspection>>)>;
 #[derive(Debug)]
 pub(crate) struct Stream {
     pub(crate) root: Folder,
+    /// The folder of the home's copy; `None` for folders that are not replicated.
+    pub(crate) copy_folder: Option<PathBuf>,
     /// Held while the folder changes or is compared. Taken before `state`.
     pub(crate) mutation: Mutex<()>,
     state: Mutex<State>,
@@ -76,6 +78,7 @@ impl Stream {
         });
         Ok(Stream {
             root: Folder::open(root)?,
+            copy_folder: None,
             mutation: Mutex::default(),
             state,
             tracking: None,

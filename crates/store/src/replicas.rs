@@ -129,8 +129,15 @@ pub fn set_aside(state: &Path) -> Vec<(u64, PathBuf)> {
 /// Creates a new folder, named after the time, in the folder `set-aside` of a copy.
 pub fn new_set_aside(copy: &Path) -> io::Result<PathBuf> {
     let all = copy.join(SET_ASIDE);
-    let folder = all.join((dvs_sys::clock::real() / 1_000_000).to_string());
-    fs::create_dir_all(&folder)?;
+    fs::create_dir_all(&all)?;
+    let mut milliseconds = dvs_sys::clock::real() / 1_000_000;
+    let folder = loop {
+        let folder = all.join(milliseconds.to_string());
+        match fs::create_dir(&folder) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => milliseconds += 1,
+            result => break result.map(|()| folder)?,
+        }
+    };
     [&all, copy].iter().try_for_each(|it| File::open(it)?.sync_all()).map(|()| folder)
 }
 
@@ -256,7 +263,7 @@ impl LocalCopy {
 
     /// Deletes a copy that is no longer needed, except what was set aside. A disputed copy is set aside whole.
     pub fn discard(&self) -> io::Result<()> {
-        if self.description.is_disputed && !self.is_empty() {
+        if self.description.is_disputed {
             let folder = new_set_aside(&self.folder)?;
             fs::rename(self.root(), folder.join("root"))?;
             File::open(folder)?.sync_all()?;

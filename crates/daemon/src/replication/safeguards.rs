@@ -85,7 +85,7 @@ impl Host {
     ) -> Result<(), Failure> {
         let safeguards = self.fresh_safeguards(placement.id)?.unwrap_or_default();
         let generation = dvs_replica::generation_of(&copy.folder);
-        if !safeguards.is_disputed(self.node(), generation) || copy.is_empty() {
+        if !safeguards.is_disputed(self.node(), generation) || dvs_replica::is_blank(copy) {
             return Ok(());
         }
         // The other copies may have used its later epochs again, for other content.

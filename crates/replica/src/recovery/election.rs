@@ -1,7 +1,7 @@
 //! Chooses the copy that the others are made equal to. A pure core.
 //!
 //! Every copy in sync holds all acknowledged data, unless it was restored or damaged. One copy wins as a whole, because
-//! a mix of several could lose a file that an unsynced rename has moved.
+//! a mix of several could lose a file that an unsynced rename has moved. Only its content is then repaired.
 
 use crate::change::{Hash, Inspection, Object};
 use crate::generation::Stamp;
@@ -19,35 +19,61 @@ pub(crate) struct Candidate {
     pub(crate) outvoted: u64,
     /// Those of them where it lacks data, as after `fsck`.
     pub(crate) gaps: u64,
+    /// It is outvoted at a path that was created, replaced or truncated lately, which no repair corrects.
+    pub(crate) is_irreparable: bool,
+    /// It lacks an object that the majority has, and that no copy has created or removed lately.
+    pub(crate) is_damaged: bool,
+}
+
+impl Candidate {
+    pub(crate) fn new(trust: Trust, stamp: Stamp) -> Candidate {
+        Candidate { trust, stamp, outvoted: 0, gaps: 0, is_irreparable: false, is_damaged: false }
+    }
 }
 
 impl fmt::Display for Candidate {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Candidate { trust, stamp, outvoted, gaps } = self;
+        let Candidate { trust, stamp, outvoted, gaps, is_damaged, .. } = self;
         let (epoch, sequence) = (stamp.synced.epoch, stamp.synced.sequence);
-        write!(out, "{trust:?}, generation {epoch}.{sequence}, {outvoted} lost votes, {gaps} gaps")
+        write!(
+            out,
+            "{trust:?}, generation {epoch}.{sequence}, {outvoted} lost votes, {gaps} gaps"
+        )?;
+        out.write_str(if *is_damaged { ", damaged" } else { "" })
     }
+}
+
+/// For each copy, whether it has the generations that all have had the time to store. A restored one does not.
+pub(crate) fn recent(all: &[Candidate]) -> Vec<bool> {
+    let settled = all.iter().map(|it| it.stamp.settled).max();
+    all.iter().map(|it| Some(it.stamp.synced) >= settled).collect()
+}
+
+/// A copy with the newest generation whose host has not rebooted.
+pub(crate) fn certain(all: &[Candidate]) -> Option<usize> {
+    let newest = all.iter().map(|it| it.stamp.synced).max();
+    all.iter().position(|it| it.trust > Trust::Rebooted && Some(it.stamp.synced) == newest)
 }
 
 /// The index of the winner. The home is first, and wins ties.
 pub(crate) fn elect(all: &[Candidate]) -> usize {
-    let settled = all.iter().map(|it| it.stamp.settled).max();
-    let newest = all.iter().map(|it| it.stamp.synced).max();
-    let is_intact = |it: &Candidate| it.trust > Trust::Rebooted;
+    let is_recent = recent(all);
+    // Only recent copies vote in a repair.
+    let can_repair = is_recent.iter().all(|it| *it);
     let rank = |(index, it): &(usize, &Candidate)| {
-        let is_recent = Some(it.stamp.synced) >= settled;
         (
-            is_recent,
+            !it.is_damaged,
+            is_recent[*index],
+            can_repair && !it.is_irreparable,
             Reverse(it.gaps),
-            is_intact(it),
+            it.trust > Trust::Rebooted,
             // Recent generations differ by chance, so a newer one does not rule out damage.
             it.outvoted == 0,
             it.stamp.synced,
             Reverse((it.outvoted, *index)),
         )
     };
-    let certain = all.iter().position(|it| is_intact(it) && Some(it.stamp.synced) == newest);
-    certain.or(all.iter().enumerate().max_by_key(rank).map(|it| it.0)).unwrap_or(0)
+    certain(all).or(all.iter().enumerate().max_by_key(rank).map(|it| it.0)).unwrap_or(0)
 }
 
 /// What must be equal besides names and content. Hosts differ in the precision of times.
@@ -114,6 +140,50 @@ pub(crate) fn vote_on_sectors(all: &mut [Candidate], chunks: &[&[u8]]) {
     }
 }
 
+/// Marks the copies that lack the majority's object, at a path where no copy has created or removed anything.
+pub(crate) fn find_damaged(all: &mut [Candidate], found: &[Inspection]) {
+    let is_common = |it: &&Inspection| {
+        2 * found.iter().filter(|other| other.shape() == it.shape()).count() > found.len()
+    };
+    if let Some(shape) = found.iter().find(is_common).and_then(Inspection::shape) {
+        for (candidate, own) in all.iter_mut().zip(found) {
+            candidate.is_damaged |= own.shape() != Some(shape);
+        }
+    }
+}
+
+/// The greatest length that more than half of these reach.
+pub(crate) fn reached_by_majority<T: Ord + Copy>(lengths: impl Iterator<Item = T>) -> T {
+    let mut lengths = Vec::from_iter(lengths);
+    lengths.sort_unstable();
+    lengths[(lengths.len() - 1) / 2]
+}
+
+/// The version of a chunk with the index `own`, with the majority's length and sectors wherever there is one.
+///
+/// A shorter version votes for the part of a sector that it has. A copy that may not vote has an empty one.
+pub(crate) fn merge_sectors(chunks: &[&[u8]], own: usize) -> Vec<u8> {
+    let length = reached_by_majority(chunks.iter().map(|it| it.len())).max(chunks[own].len());
+    let mut merged = Vec::with_capacity(length);
+    for start in (0..length).step_by(SECTOR) {
+        let end = length.min(start + SECTOR);
+        let sectors =
+            Vec::from_iter(chunks.iter().map(|it| &it[start.min(it.len())..end.min(it.len())]));
+        let has_majority = |version: &&[u8]| {
+            2 * sectors.iter().filter(|it| it.starts_with(version)).count() > sectors.len()
+        };
+        let agreed = sectors.iter().copied().filter(has_majority).max_by_key(|it| it.len());
+        let agreed = agreed.unwrap_or_default();
+        // The rest comes from a version that fits, so that the sector is not torn.
+        let rank = |index: &usize| {
+            (sectors[*index].len(), sectors[*index].starts_with(agreed), *index == own)
+        };
+        let source = (0..sectors.len()).max_by_key(rank).unwrap_or(own);
+        merged.extend([agreed, &sectors[source][agreed.len()..]].concat());
+    }
+    merged
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,11 +192,8 @@ mod tests {
     /// Each copy is its generation, its settled generation, and the size of one file.
     fn winner(trust: [Trust; 3], copies: &[(u64, u64, Option<u64>)]) -> usize {
         let at = |sequence| Position { epoch: 1, sequence };
-        let candidate = |(&(synced, settled, _), trust): (&(u64, u64, _), Trust)| Candidate {
-            trust,
-            stamp: Stamp { synced: at(synced), settled: at(settled) },
-            outvoted: 0,
-            gaps: 0,
+        let candidate = |(&(synced, settled, _), trust): (&(u64, u64, _), Trust)| {
+            Candidate::new(trust, Stamp { synced: at(synced), settled: at(settled) })
         };
         let mut all = Vec::from_iter(copies.iter().zip(trust).map(candidate));
         let found = copies.iter().map(|it| Inspection {

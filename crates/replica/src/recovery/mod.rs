@@ -3,6 +3,7 @@
 pub(crate) mod copies;
 pub(crate) mod election;
 mod patch;
+mod repair;
 
 use crate::backup::Receiver;
 use crate::change::{Change, encode};
@@ -172,9 +173,7 @@ pub(crate) fn equalise(
     epoch: u64,
     chosen: impl FnOnce(&Proof) -> io::Result<()>,
 ) -> copies::Result<()> {
-    let candidate =
-        |it: &Proof| Candidate { trust: it.trust, stamp: it.stamp, outvoted: 0, gaps: 0 };
-    let mut candidates = Vec::from_iter(proofs.iter().map(candidate));
+    let mut candidates = Vec::from_iter(proofs.iter().map(|it| Candidate::new(it.trust, it.stamp)));
     let tracker = copies.own.tracker.as_ref().filter(|_| proofs.len() > 1);
     let dirty = tracker.map(|it| it.differences(&proofs[1..])).unwrap_or_default();
     let differences = copies.survey(&dirty, &mut candidates)?;
@@ -189,7 +188,12 @@ pub(crate) fn equalise(
         log::info!("copies differ in epoch {epoch}, and {} wins ({all})", name(winner));
     }
     chosen(&proofs[winner]).map_err(|error| (0, error))?;
-    copies.patch(&differences, winner, &candidates)?;
+    // Even a majority can be wrong then: disks that were restored from very recent snapshots have current generations.
+    let is_doubtful = election::certain(&candidates).is_none();
+    if is_doubtful && proofs.len() > 2 && !dirty.is_everything() {
+        copies.repair((&dirty, &differences), winner, &candidates)?;
+    }
+    copies.patch(&differences, winner, is_doubtful)?;
     let end = [
         Change::Synced(proofs.iter().map(|it| it.stamp.synced).max().unwrap_or_default()),
         Change::Trust(if dirty.is_everything() { Trust::Verified } else { Trust::CaughtUp }),

@@ -4,12 +4,11 @@
 //! is always in its old state or in the new one, and may be promoted at any instant.
 
 use super::copies::{Copies, Result, TIMEOUT};
-use super::election::{Candidate, agree, vote_on_chunk, vote_on_object, vote_on_sectors};
+use super::election::{Candidate, find_damaged, vote_on_chunk, vote_on_object, vote_on_sectors};
 use crate::change::{Change, FileId, Inspection, Object, Target, encode};
 use crate::dirty::regions::{EXTENT, Region, Regions};
 use crate::folder::window;
 use crate::worklist::Job;
-use dvs_store::replicas::Trust;
 use serde_bytes::Bytes;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -36,7 +35,7 @@ enum Content {
 
 /// The patch of one copy. It predicts how `Applier` treats hard links.
 #[derive(Default)]
-struct Patch {
+pub(super) struct Patch {
     frame: Vec<u8>,
     /// The source's linked files that have been met.
     sources: HashSet<FileId>,
@@ -44,36 +43,32 @@ struct Patch {
     claimed: HashSet<FileId>,
     /// The files of several windows whose content is not kept.
     unfinished: HashMap<Vec<u8>, Content>,
-    sets_aside: bool,
-    /// The copy is newer than a rebooted source. Its data is set aside even against a majority, because the others
-    /// may have been restored from snapshots.
-    is_newer: bool,
+    /// What the patch destroys must be set aside, and the copy has not been told yet.
+    must_set_aside: bool,
 }
 
 impl Patch {
+    pub(super) fn new(sets_aside: bool) -> Patch {
+        Patch { must_set_aside: sets_aside, ..Patch::default() }
+    }
+
     fn push(&mut self, change: &Change<'_>) {
         self.frame.extend(encode(change));
     }
 
-    fn correct(&mut self, (path, region): (&[u8], Region), sets_aside: bool, change: &Change<'_>) {
-        let sets_aside = sets_aside || self.is_newer;
-        if std::mem::replace(&mut self.sets_aside, sets_aside) != sets_aside {
-            self.push(&Change::SetAside(sets_aside));
+    pub(super) fn correct(&mut self, (path, region): (&[u8], Region), change: &Change<'_>) {
+        if std::mem::take(&mut self.must_set_aside) {
+            self.push(&Change::SetAside(true));
         }
         self.push(&Change::Mark(path.into(), region));
         self.push(change);
     }
 
     /// Corrects the object at a path, without its content.
-    fn ensure(
-        &mut self,
-        path: &[u8],
-        (right, own): (&Inspection, &Inspection),
-        sets_aside: bool,
-    ) -> Content {
+    fn ensure(&mut self, path: &[u8], (right, own): (&Inspection, &Inspection)) -> Content {
         let Some(object) = &right.object else {
             if own.object.is_some() {
-                self.correct((path, Region::Tree), sets_aside, &Change::Remove(path.into()));
+                self.correct((path, Region::Tree), &Change::Remove(path.into()));
             }
             return Content::Replaced;
         };
@@ -87,7 +82,7 @@ impl Patch {
         if has_links || attributes(own) != attributes(right) {
             let keeps_data = !has_links && old.is_some_and(|it| it.size <= object.size);
             let region = if keeps_data { Region::Attributes } else { Region::Tree };
-            self.correct((path, region), sets_aside, &Change::Ensure(path.into(), object.clone()));
+            self.correct((path, region), &Change::Ensure(path.into(), object.clone()));
         }
         content
     }
@@ -102,8 +97,16 @@ impl Copies<'_, '_> {
     ) -> Result<Regions> {
         let mut differences = Regions::default();
         let has_links = self.walk(regions, |this, (path, job), found| {
+            let before = Vec::from_iter(candidates.iter().map(|it| it.outvoted));
             if !vote_on_object(candidates, found) {
                 this.vote_on_parts(candidates, (path, job), found)?;
+            }
+            if regions.covers(path, Region::Tree) {
+                for (candidate, before) in candidates.iter_mut().zip(before) {
+                    candidate.is_irreparable |= candidate.outvoted > before;
+                }
+            } else {
+                find_damaged(candidates, found);
             }
             for (left, right) in found.iter().zip(&found[1..]) {
                 let sizes =
@@ -149,31 +152,28 @@ impl Copies<'_, '_> {
         Ok(())
     }
 
-    /// Makes all copies equal to the one with the index `source`. If that has rebooted, what it overrules alone or in a
-    /// newer copy is set aside.
+    /// Makes all copies equal to the one with the index `source`.
     pub(crate) fn patch(
         &mut self,
         regions: &Regions,
         source: usize,
-        candidates: &[Candidate],
+        sets_aside: bool,
     ) -> Result<()> {
-        let winner = candidates[source];
-        let is_doubtful = winner.trust == Trust::Rebooted;
-        let new = |it: &Candidate| Patch {
-            is_newer: is_doubtful && it.stamp.synced > winner.stamp.synced,
-            ..Patch::default()
-        };
-        let mut patches = Vec::from_iter(candidates.iter().map(new));
+        let mut patches = Vec::from_iter((0..=self.backups.len()).map(|_| Patch::new(sets_aside)));
         self.walk(regions, |this, place, found| {
-            let votes = found.iter().filter(|it| agree(it, &found[source])).count();
-            let sets_aside = is_doubtful && 2 * votes <= found.len();
-            this.correct(&mut patches, source, place, found, sets_aside)?;
-            if patches.iter().any(|it| it.frame.len() >= FRAME) {
-                this.spool(&mut patches)?;
-            }
-            Ok(())
+            this.correct(&mut patches, source, place, found)?;
+            this.spool_if_full(&mut patches)
         })?;
-        self.spool(&mut patches)?;
+        self.commit(&mut patches)
+    }
+
+    pub(super) fn spool_if_full(&mut self, patches: &mut [Patch]) -> Result<()> {
+        if patches.iter().any(|it| it.frame.len() >= FRAME) { self.spool(patches) } else { Ok(()) }
+    }
+
+    /// Has each copy apply its patch.
+    pub(super) fn commit(&mut self, patches: &mut [Patch]) -> Result<()> {
+        self.spool(patches)?;
         let commit = encode(&Change::Commit);
         self.exchange(|_| &commit, COMMIT_TIMEOUT).map(drop)
     }
@@ -184,14 +184,13 @@ impl Copies<'_, '_> {
         source: usize,
         (path, job): (&[u8], Job),
         found: &[Inspection],
-        sets_aside: bool,
     ) -> Result<()> {
         let (right, mut chunks) = (&found[source], HashMap::new());
         for (_, (patch, own)) in
             patches.iter_mut().zip(found).enumerate().filter(|it| it.0 != source)
         {
             let content = if job.is_first {
-                patch.ensure(path, (right, own), sets_aside)
+                patch.ensure(path, (right, own))
             } else {
                 patch.unfinished.get(path).copied().unwrap_or(Content::Kept)
             };
@@ -214,7 +213,7 @@ impl Copies<'_, '_> {
                 }
                 let data = chunks.get(&offset).ok_or_else(|| (source, crate::folder::absent()))?;
                 let write = Change::Write(target, offset, Bytes::new(data), object.modified);
-                patch.correct((path, Region::Extent(offset / EXTENT)), sets_aside, &write);
+                patch.correct((path, Region::Extent(offset / EXTENT)), &write);
             }
             // Writing has cleared the file's capabilities.
             if patch.frame.len() > length {

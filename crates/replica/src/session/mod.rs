@@ -134,6 +134,7 @@ impl Session {
         let mut stream = Stream::new(&copy.root(), queues).map_err(failed)?;
         let is_unverified = tracker.is_some() && copy.trust() != Trust::Verified;
         stream.state().precheck = is_unverified.then(Precheck::default);
+        stream.copy_folder = Some(copy.folder.clone());
         stream.tracking = tracker.map(Tracking::new);
         copy.set_position(None).and_then(|()| stream.checkpoint()).map_err(failed)?;
         let (stream, trust) = (Arc::new(stream), copy.trust());
@@ -284,7 +285,7 @@ impl Session {
         let found = self.stream.compare(&backups, Suspicion::Paths(damaged), Pace::Full).map_err(
             |error| {
                 Failure::new(format!(
-                    "comparing the copies of {}: {}",
+                    "comparing the copies of {}: {}; if dvs copies ls shows a lost copy, try again",
                     self.placement,
                     reason(&error)
                 ))

@@ -1,9 +1,12 @@
 //! Real copies with their dirty logs: the home loses power while its backup lags, and only dirty regions are compared.
 
+mod overruled;
+
 use super::folders::{Home, listing, scratch};
 use crate::backup::Receiver;
 use crate::change::{Change, Object, encode};
-use crate::dirty::regions::Regions;
+use crate::dirty::regions::{Region, Regions};
+use crate::generation::Stamp;
 use crate::recovery::copies::Copies;
 use crate::recovery::equalise;
 use crate::stream::Stream;
@@ -42,11 +45,12 @@ fn tracker(stream: &Stream) -> &Tracker {
     &stream.tracking.as_ref().unwrap().tracker
 }
 
-/// Resynchronises the backup while the home changes, and streams to it while `work` runs. Returns what was compared.
+/// Resynchronises the backup during at `most` so many changes, and streams to it while `work` runs. Returns what was
+/// compared.
 fn with_backup(
     home: &mut Home,
     backup: &mut LocalCopy,
-    random: &mut SmallRng,
+    (random, most): (&mut SmallRng, u32),
     work: impl FnOnce(&mut Home, &mut SmallRng),
 ) -> Regions {
     let (stream, (ours, theirs)) = (home.stream.clone(), UnixStream::pair().unwrap());
@@ -62,7 +66,7 @@ fn with_backup(
             let sent = stream.send_with_resync(1, &ours, &AtomicU64::new(0), || {});
             sent.inspect_err(|_| stream.update(|it| it.queues.detach(1))).unwrap();
         });
-        for _ in 0..random.random_range(0..10) {
+        for _ in 0..random.random_range(0..=most) {
             let _ = home.operate(random);
             std::thread::yield_now();
         }
@@ -133,7 +137,7 @@ fn comparing_the_dirty_regions_makes_copies_equal() {
         );
         operate(&mut home, random, 80);
         for round in 0..3 {
-            let compared = with_backup(&mut home, &mut backup, random, |home, random| {
+            let compared = with_backup(&mut home, &mut backup, (random, 9), |home, random| {
                 operate(home, random, 40);
                 flush(home);
                 operate(home, random, 10);
@@ -176,10 +180,12 @@ fn rebooted<const N: usize>(state: &Path, contents: [Option<&str>; N]) -> [Local
     })
 }
 
+/// The contents of the files that were set aside.
 fn set_aside(state: &Path) -> Vec<String> {
     let files =
         replicas::set_aside(state).into_iter().flat_map(|(_, folder)| folder.read_dir().unwrap());
-    files.map(|it| fs::read_to_string(it.unwrap().path()).unwrap()).collect()
+    let saved = files.map(|it| it.unwrap().path()).filter(|it| !it.ends_with("paths.txt"));
+    saved.map(|it| fs::read_to_string(it).unwrap()).collect()
 }
 
 #[test]
@@ -191,12 +197,23 @@ fn agreeing_backups_repair_the_home_and_a_tie_sets_the_loser_aside() {
             rebooted(state.path(), [damaged, Some("paid"), Some("paid")]);
         recover(&mut own, &mut [&mut left, &mut right], |_| {});
         assert_eq!([&own, &left, &right].map(orders), ["paid"; 3]);
-        assert_eq!(set_aside(state.path()), [""; 0]);
+        assert_eq!(set_aside(state.path()), Vec::from_iter(damaged));
     }
     let state = scratch();
     let [mut own, mut backup] = rebooted(state.path(), [Some("junk"), Some("paid")]);
     recover(&mut own, &mut [&mut backup], |_| {});
     assert_eq!((orders(&backup), set_aside(state.path())), ("junk".into(), vec!["paid".into()]));
+}
+
+#[test]
+fn a_write_that_two_restored_copies_lack_is_set_aside() {
+    for (intact, old) in (0..3).flat_map(|it| [(it, None), (it, Some("open"))]) {
+        let (state, mut contents) = (scratch(), [old; 3]);
+        contents[intact] = Some("paid");
+        let [mut own, mut left, mut right] = rebooted(state.path(), contents);
+        recover(&mut own, &mut [&mut left, &mut right], |_| {});
+        assert_eq!(set_aside(state.path()), ["paid"], "copy {intact} against {old:?}");
+    }
 }
 
 #[test]
@@ -236,6 +253,106 @@ fn unsynced_appends_do_not_hide_a_damaged_copy() {
             assert!(orders.starts_with(&acknowledged), "the damage of copy {damaged} has spread");
         }
     });
+}
+
+/// Rebooted copies with a common checkpoint, after which each has marked a region of the files `orders` and `log`.
+fn marked(state: &Path, region: Region, files: &[[Option<Vec<u8>>; 2]; 3]) -> [LocalCopy; 3] {
+    std::array::from_fn(|index| {
+        let mut copy = open(state, index as u64);
+        let changes = [
+            Change::Checkpoint(Position { epoch: 1, sequence: 1 }, false),
+            Change::SyncAll,
+            Change::Mark(b"orders".as_slice().into(), region),
+            Change::Mark(b"log".as_slice().into(), Region::Extent(0)),
+        ];
+        let mut receiver = Receiver::open(&mut copy).unwrap();
+        changes.iter().for_each(|it| drop(receiver.apply(&encode(it)).unwrap()));
+        drop(receiver);
+        for (name, content) in ["orders", "log"].iter().zip(&files[index]) {
+            content.iter().for_each(|it| fs::write(copy.root().join(name), it).unwrap());
+        }
+        copy.set_trust(Trust::Rebooted).unwrap();
+        copy
+    })
+}
+
+#[test]
+fn damage_does_not_spread_when_every_copy_has_other_unsynced_writes() {
+    const SECTOR: usize = 512;
+    let count = if std::env::var_os("DVS_TEST_FULL").is_some() { 600 } else { 30 };
+    seeds::run("damage_among_unsynced_writes", count, |seed| {
+        let (state, mut random) = (scratch(), SmallRng::seed_from_u64(seed));
+        let length = random.random_range(2 * SECTOR..[3000, 200_000, 1_500_000][seed as usize % 3]);
+        let acknowledged = Vec::from_iter((0..length).map(|at| (at % 200) as u8 + 1));
+        // Unsynced writes replace even sectors with 255, and append. Each copy has its own choice of them.
+        let mut files = [(); 3].map(|()| {
+            [0, 1].map(|_| {
+                let mut content = acknowledged.clone();
+                for sector in content.chunks_mut(SECTOR).step_by(2).take(200) {
+                    if random.random_bool(0.3) {
+                        sector.fill(255);
+                    }
+                }
+                content.resize(length + 700 * random.random_range(0..3), 255);
+                Some(content)
+            })
+        });
+        let damaged = &mut files[random.random_range(0..3)][0];
+        match (random.random_range(0..3), damaged.as_mut().unwrap()) {
+            (0, content) => {
+                let odd = (2 * random.random_range(0..length / SECTOR / 2) + 1) * SECTOR;
+                content[odd + random.random_range(0..SECTOR)] = [0, 254][random.random_range(0..2)];
+            }
+            (1, content) => content.truncate(random.random_range(0..length)),
+            _ => *damaged = None,
+        }
+        let [mut own, mut left, mut right] = marked(state.path(), Region::Extent(0), &files);
+        assert!(!recover(&mut own, &mut [&mut left, &mut right], |_| {}));
+        let orders = fs::read(own.root().join("orders")).unwrap();
+        assert!(orders.len() >= length, "the file has been truncated");
+        let sectors = orders[..length].chunks(SECTOR).zip(acknowledged.chunks(SECTOR));
+        for (index, (found, old)) in sectors.enumerate() {
+            let is_new = index % 2 == 0 && found.iter().all(|byte| *byte == 255);
+            assert!(found == old || is_new, "sector {index} is damaged");
+        }
+        [left, right].iter().for_each(|it| assert_holds(it, &listing(&own.root()), "recovery"));
+    });
+}
+
+/// Recovers copies with these versions of `orders`, and returns the result. Each backup lacks a part of `log`.
+fn recovered_orders(
+    region: Region,
+    versions: [&str; 3],
+    adjust: impl FnOnce(&mut [Proof]),
+) -> String {
+    let (state, logs) = (scratch(), [[1, 1], [1, 0], [0, 1]]);
+    let files = std::array::from_fn(|index| {
+        let log = logs[index].map(|byte| vec![byte; 64 << 10]).concat();
+        [Some(versions[index].into()), Some(log)]
+    });
+    let [mut own, mut left, mut right] = marked(state.path(), region, &files);
+    recover(&mut own, &mut [&mut left, &mut right], adjust);
+    fs::read_to_string(left.root().join("orders")).unwrap()
+}
+
+#[test]
+fn unsynced_writes_to_old_files_do_not_hide_damage_in_a_new_one() {
+    assert_eq!(recovered_orders(Region::Tree, ["junk", "paid", "paid"], |_| {}), "paid");
+}
+
+#[test]
+fn restored_copies_do_not_vote_in_a_repair() {
+    let newer = Position { epoch: 1, sequence: 9 };
+    let adjust = |proofs: &mut [Proof]| proofs[0].stamp = Stamp { synced: newer, settled: newer };
+    assert_eq!(recovered_orders(Region::Extent(0), ["paid", "open", "open"], adjust), "paid");
+}
+
+#[test]
+fn the_sectors_of_replaced_files_are_not_mixed() {
+    let versions = [["a", "b", "x"], ["a", "y", "c"], ["z", "b", "c"]]
+        .map(|sectors| sectors.map(|it| it.repeat(512)).concat());
+    let found = recovered_orders(Region::Tree, versions.each_ref().map(String::as_str), |_| {});
+    assert!(versions.contains(&found));
 }
 
 #[test]

@@ -68,6 +68,24 @@ fn a_backup_returns_to_each_savepoint_or_says_why_not() {
 }
 
 #[test]
+fn a_directory_that_a_patch_has_set_aside_returns() {
+    let folder = scratch();
+    let (home, mut copy) = setup(folder.path(), true, false);
+    let job = copy.root().join("jobs/1");
+    fs::create_dir(copy.root().join("jobs")).and_then(|()| fs::write(&job, "open")).unwrap();
+    home.stream.push(None, &Change::Savepoint(1, 0));
+    catch_up(&home, &mut Receiver::open(&mut copy).unwrap());
+    let patch = [Change::SetAside(true), Change::Remove(b"jobs".as_slice().into())];
+    let patch = patch.map(|it| encode(&it)).concat();
+    home.stream.push(None, &Change::Spool(patch.as_slice().into()));
+    home.stream.push(None, &Change::Commit);
+    catch_up(&home, &mut Receiver::open(&mut copy).unwrap());
+    assert!(!job.exists());
+    Receiver::open(&mut copy).unwrap().roll_back(1).unwrap();
+    assert_eq!(fs::read_to_string(job).unwrap(), "open");
+}
+
+#[test]
 fn a_sync_a_crash_and_another_run_each_prevent_the_return() {
     let folder = scratch();
     let (home, mut copy) = setup(folder.path(), true, false);
