@@ -273,7 +273,7 @@ Hosts:
 pub(crate) enum FsCommand {
     /// Verify what containers have written. Replicated files are also compared between hosts, and repaired.
     #[command(
-        after_help = "Examples:\n  dvs fs check web\n  dvs fs check --json web db\n  dvs fs check volume:orders\n\nExit code: 0 if nothing is wrong, 1 if something is."
+        after_help = "Examples:\n  dvs fs check web\n  dvs fs check --json web db\n  dvs fs check volume:orders\n\nExit code: 0 if nothing is wrong or all was repaired, 1 if damage remains, 125 if the check fails."
     )]
     Check(NamesArguments),
 }

@@ -74,6 +74,19 @@ fn set_aside(catalog: &Catalog) -> Vec<(String, (u64, PathBuf))> {
     engine().collect(&daemons, |client| client.replication(ReplicationRequest::SetAside)).0
 }
 
+/// One warning for each folder with data that was set aside.
+pub(crate) fn set_aside_warnings(catalog: &Catalog) -> Vec<String> {
+    let warning = |(node, (id, path)): (String, (u64, PathBuf))| {
+        let owner =
+            catalog.get(id).map_or("a removed container or volume".into(), ToString::to_string);
+        format!(
+            "the copies of {owner} differed, and node {node} has set aside its version in {}; look at it there, then delete that folder",
+            path.display()
+        )
+    };
+    set_aside(catalog).into_iter().map(warning).collect()
+}
+
 /// Names the data that nodes have set aside, before an operator retires them.
 pub(crate) fn warn_of_set_aside(nodes: &[String]) {
     for (node, (_, path)) in
@@ -96,8 +109,8 @@ pub(super) fn list(arguments: &ListArguments) -> Result<(), Failure> {
             "this host is out of contact with the cluster, so this is the last known state; see: dvs cluster status",
         );
     }
-    let set_aside = set_aside(&overview.catalog);
     if arguments.json {
+        let set_aside = set_aside(&overview.catalog);
         let row = |placement: &&Placement| {
             let (mut row, own) =
                 (json(&overview, placement), set_aside.iter().filter(|it| it.1.0 == placement.id));
@@ -108,16 +121,7 @@ pub(super) fn list(arguments: &ListArguments) -> Result<(), Failure> {
         };
         return output::print_json(&placements.iter().map(row).collect());
     }
-    for (node, (id, path)) in &set_aside {
-        let owner = overview
-            .catalog
-            .get(*id)
-            .map_or("a removed container or volume".into(), ToString::to_string);
-        print_warning(&format!(
-            "the copies of {owner} differed, and node {node} has set aside its version in {}; look at it there, then delete that folder",
-            path.display()
-        ));
-    }
+    set_aside_warnings(&overview.catalog).iter().for_each(|it| print_warning(it));
     let mut table = Table::new(&["NAME", "STATE", "HOME", "EPOCH", "IN SYNC", "LAG", "COPIES"]);
     for placement in placements {
         let copies = overview.copies(placement);

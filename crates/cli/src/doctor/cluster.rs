@@ -4,6 +4,7 @@ use super::{Line, Verdict};
 use crate::caller::engine;
 use crate::cluster::{forward, nodes};
 use crate::coordination::cluster::{named, state};
+use crate::copies::status::set_aside_warnings;
 use crate::failure::Failure;
 use dvs_api::client::Client;
 use dvs_api::coordination::{ConsensusRequest, Role, Status};
@@ -217,5 +218,9 @@ fn copies(status: &Status) -> Vec<Line> {
     };
     let count = overview.catalog.existing().count();
     let good = format!("All copies are in sync ({count} replicated containers and volumes).");
-    or_good("copies", overview.catalog.existing().filter_map(problem).collect(), good)
+    let mut lines =
+        or_good("copies", overview.catalog.existing().filter_map(problem).collect(), good);
+    let set_aside = |it| line("copies", Verdict::Limited, format!("Data may be missing: {it}."));
+    lines.extend(set_aside_warnings(&overview.catalog).into_iter().map(set_aside));
+    lines
 }
