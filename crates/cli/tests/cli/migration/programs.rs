@@ -5,7 +5,7 @@ use crate::world::cluster::Cluster;
 use crate::world::{eventually, wait};
 use dvs_sys::process::kill;
 use dvs_sys::task;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 fn moves(program: &str, options: &[&str], script: &str, migrate: &[&str]) {
     needs_containers!();
@@ -37,9 +37,9 @@ fn redis_serves_a_client_inside_and_one_at_a_published_port() {
     client
         .args(["clients.py", "redis", published.trim().rsplit(':').next().unwrap(), "outside"])
         .current_dir(cluster.0.work());
-    let outside = std::thread::spawn(|| crate::world::finish(client));
+    let outside = client.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     assert_eq!(guest.travel(&super::ROUTE, &[]).0.good(), "ok\n");
-    assert_eq!(outside.join().unwrap().good(), "ok\n");
+    assert_eq!(wait(outside).good(), "ok\n");
     cluster.end();
 }
 
