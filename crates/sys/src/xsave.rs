@@ -19,3 +19,11 @@ pub fn components() -> &'static [[u32; 3]] {
         (2..32).filter(|number| supported >> number & 1 == 1).map(describe).collect()
     })
 }
+
+/// The library that User-Mode Linux must preload if this CPU has AMX (see `xstate/xstate.rs`).
+#[must_use]
+pub fn padding_library() -> Option<&'static [u8]> {
+    const TILE_DATA: u32 = 18;
+    const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/xstate"));
+    components().iter().any(|&[number, ..]| number == TILE_DATA).then_some(LIBRARY)
+}

@@ -99,6 +99,11 @@ impl Kernel {
         let (log, log_writer) = io::pipe()?;
         let mut command = Command::new(&machine.kernel);
         command.env_clear().env("TMPDIR", &machine.memory_folder);
+        if let Some(library) = dvs_sys::xsave::padding_library() {
+            let path = machine.memory_folder.join(format!("xstate-{}.so", process::id()));
+            std::fs::write(&path, library)?;
+            command.env("LD_PRELOAD", path);
+        }
         command.stdin(Stdio::null()).stdout(log_writer.try_clone()?).stderr(log_writer);
         command.arg(format!("ssl0=fd:{},fd:{}", guest_input.as_raw_fd(), guest_output.as_raw_fd()));
         command.args(

@@ -23,6 +23,22 @@ fn a_command_has_real_root_and_its_own_streams_and_status() {
 }
 
 #[test]
+fn threads_keep_their_vector_registers() {
+    needs_guests!(Uml);
+    if !is_x86_feature_detected!("avx") {
+        return println!("SKIPPED: the CPU lacks AVX");
+    }
+    let world = World::new();
+    write(&world, "registers.c", include_str!("registers.c"));
+    let mut cc = std::process::Command::new("cc");
+    cc.args(["-Wall", "-Wextra", "-Werror", "-pthread", "-o", "registers", "registers.c"]);
+    cc.current_dir(world.work());
+    finish(cc).good();
+    assert_eq!(world.run(&["--vos", "uml", "--", "./registers"]).good(), "ok\n");
+    world.nothing_left();
+}
+
+#[test]
 fn only_one_running_instance_appends_to_a_file() {
     needs_guests!(Uml);
     let world = World::new();
