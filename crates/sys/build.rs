@@ -1,4 +1,4 @@
-//! Builds the binaries that this crate embeds: the ghost, the reaper and the library that pads XSAVE areas.
+//! Builds the binaries that this crate embeds: the ghost, the reaper and the XSAVE library for User-Mode Linux.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -13,7 +13,9 @@ fn main() {
     }
     compile_program("ghost");
     compile_program("reaper");
-    let library = ["--crate-type=cdylib", "-Ctarget-feature=-crt-static", "-Clink-arg=-Wl,-z,now"];
+    // Without LTO, the library would import the unwinder of `core`.
+    let library =
+        ["--crate-type=cdylib", "-Clto", "-Ctarget-feature=-crt-static", "-Clink-arg=-Wl,-z,now"];
     assert_built("xstate", &compile("xstate", &library));
 }
 
@@ -35,7 +37,7 @@ fn compile_program(name: &str) {
 
 fn compile(name: &str, options: &[&str]) -> Output {
     let source = format!("{name}/{name}.rs");
-    println!("cargo:rerun-if-changed={source}");
+    println!("cargo:rerun-if-changed={name}");
     let out = PathBuf::from(std::env::var_os("OUT_DIR").expect("cargo sets OUT_DIR")).join(name);
     Command::new(std::env::var_os("RUSTC").expect("cargo sets RUSTC"))
         .args(["--edition", "2024", "--crate-name", name, "--target"])

@@ -20,10 +20,10 @@ pub fn components() -> &'static [[u32; 3]] {
     })
 }
 
-/// The library that User-Mode Linux must preload if this CPU has AMX (see `xstate/xstate.rs`).
+/// The library that User-Mode Linux must preload if this CPU has AVX-512 (see `xstate/xstate.rs`).
 #[must_use]
-pub fn padding_library() -> Option<&'static [u8]> {
-    const TILE_DATA: u32 = 18;
+pub fn uml_library() -> Option<&'static [u8]> {
+    const HIGH_ZMM: u32 = 7;
     const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/xstate"));
-    components().iter().any(|&[number, ..]| number == TILE_DATA).then_some(LIBRARY)
+    components().iter().any(|&[number, ..]| number == HIGH_ZMM).then_some(LIBRARY)
 }

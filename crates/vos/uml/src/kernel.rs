@@ -99,7 +99,7 @@ impl Kernel {
         let (log, log_writer) = io::pipe()?;
         let mut command = Command::new(&machine.kernel);
         command.env_clear().env("TMPDIR", &machine.memory_folder);
-        if let Some(library) = dvs_sys::xsave::padding_library() {
+        if let Some(library) = dvs_sys::xsave::uml_library() {
             let path = machine.memory_folder.join(format!("xstate-{}.so", process::id()));
             std::fs::write(&path, library)?;
             command.env("LD_PRELOAD", path);

@@ -23,7 +23,7 @@ fn a_command_has_real_root_and_its_own_streams_and_status() {
 }
 
 #[test]
-fn threads_keep_their_vector_registers() {
+fn vector_registers_survive_thread_switches_and_signals() {
     needs_guests!(Uml);
     if !is_x86_feature_detected!("avx") {
         return println!("SKIPPED: the CPU lacks AVX");
