@@ -1,5 +1,7 @@
 //! The layout of the XSAVE area, which differs between CPU vendors.
 
+use crate::error::{Result, check};
+use std::arch::asm;
 use std::arch::x86_64::__cpuid_count;
 use std::sync::OnceLock;
 
@@ -26,4 +28,31 @@ pub fn uml_library() -> Option<&'static [u8]> {
     const HIGH_ZMM: u32 = 7;
     const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/xstate"));
     components().iter().any(|&[number, ..]| number == HIGH_ZMM).then_some(LIBRARY)
+}
+
+/// Whether the kernel restores the AVX-512 registers after a signal handler. Unblocks `SIGUSR1` and resets its action.
+///
+/// # Errors
+/// As `signal(2)`.
+pub fn survives_signal_handlers() -> Result<bool> {
+    const PATTERN: u32 = 0xa5c3;
+    extern "C" fn overwrite(_: i32) {
+        // SAFETY: the handler is installed only on a CPU with AVX-512.
+        unsafe { asm!("kxorw k7, k7, k7", out("k7") _, options(nomem, nostack)) };
+    }
+    if !is_x86_feature_detected!("avx512f") {
+        return Ok(true);
+    }
+    // SAFETY: the handler changes only a register that callers do not expect to be preserved.
+    let previous = unsafe { libc::signal(libc::SIGUSR1, overwrite as extern "C" fn(i32) as usize) };
+    check("signal", previous as i64)?;
+    crate::signals::unblock(&[libc::SIGUSR1])?;
+    let (mut mask, mut result) = (PATTERN, libc::SYS_tkill);
+    // SAFETY: the CPU has AVX-512, and the call only signals this thread.
+    unsafe {
+        asm!("kmovw k7, {mask:e}", "syscall", "kmovw {mask:e}, k7", mask = inout(reg) mask, inout("rax") result,
+            in("rdi") libc::gettid(), in("rsi") libc::SIGUSR1, out("rcx") _, out("r11") _, out("k7") _);
+    }
+    crate::signals::set_default(libc::SIGUSR1)?;
+    Ok(result == 0 && mask == PATTERN)
 }

@@ -6,6 +6,7 @@ use crate::world::{World, eventually, finish, read_until, wait};
 use dvs_sys::terminal::{self, WindowSize};
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 
 #[test]
 fn a_command_has_real_root_and_its_own_streams_and_status() {
@@ -35,6 +36,14 @@ fn vector_registers_survive_thread_switches_and_signals() {
     cc.current_dir(world.work());
     finish(cc).good();
     assert_eq!(world.run(&["--vos", "uml", "--", "./registers"]).good(), "ok\n");
+    // Like a statically linked kernel, this one ignores the library that corrects it.
+    write(&world, "kernel", "#!/bin/sh\nLD_PRELOAD= exec /usr/bin/linux.uml \"$@\"\n");
+    fs::set_permissions(world.work().join("kernel"), fs::Permissions::from_mode(0o755)).unwrap();
+    let ran = world.run(&["--vos", "uml", "--kernel", "./kernel", "--", "./registers"]);
+    if ran.out != "ok\n" {
+        // With AMX, it cannot even start its init.
+        ran.complains(125, &[if ran.err.contains("panicked") { "kill init" } else { "AVX-512" }]);
+    }
     world.nothing_left();
 }
 

@@ -50,6 +50,11 @@ pub fn init() -> io::Result<()> {
 }
 
 fn run(start: &Start, line: GuestReceiver, runner: &GuestSender) -> Result<Outcome, Outcome> {
+    if !dvs_sys::xsave::survives_signal_handlers().is_ok_and(|it| it) {
+        return Err(Outcome::failed(
+            "the guest's kernel corrupts AVX-512 registers in signal handlers; give a dynamically linked or newer one with --kernel",
+        ));
+    }
     system::set_up(start).map_err(Outcome::failed)?;
     let running = Running::start(start, line, runner)?;
     if start.has_network {
