@@ -1,5 +1,5 @@
-//! The two compatibility promises, checked against recordings of releases: what b7b5f71e and e8034d70
-//! stored opens whole ([`stored`], [`cluster`]), programs written against them keep working
+//! The two compatibility promises, checked against recordings of releases: what b7b5f71e, e8034d70 and
+//! 926cee9b stored opens whole ([`stored`], [`cluster`]), programs written against them keep working
 //! ([`interface`]), and messages keep their layouts ([`layouts`]).
 //!
 //! The scripts `record` and `record-cluster` made `fixtures/`. A failure here means that the product broke a promise; do
@@ -8,11 +8,11 @@
 /// A [`Machine`] in a world, or the test is skipped.
 macro_rules! machine {
     ($world:ident, $machine:ident) => {
-        if let Some(reason) = crate::world::missing().or_else(super::missing) {
+        if let Some(reason) = crate::world::missing().or_else(crate::compat::missing) {
             return println!("SKIPPED: {reason}");
         }
         let $world = crate::world::World::new();
-        let $machine = super::Machine::new(&$world);
+        let $machine = crate::compat::Machine::new(&$world);
     };
 }
 
