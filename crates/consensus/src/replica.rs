@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 const HEARTBEAT_MILLISECONDS: u64 = 100;
 /// A follower campaigns after the upper bound, which is the leader's lease, plus a random time in this range.
@@ -47,6 +48,8 @@ pub struct Replica {
     machine: StateMachine,
     store: Store,
     witness: Arc<Witness>,
+    /// The replica does not campaign before this instant.
+    earliest_campaign: watch::Sender<std::time::Instant>,
 }
 
 impl Replica {
@@ -89,7 +92,8 @@ impl Replica {
             let membership =
                 raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
             witness.set_members(&*membership.await.map_err(io::Error::other)?);
-            Ok(Replica { raft, machine, store, witness })
+            let earliest_campaign = watch::Sender::new(std::time::Instant::now());
+            Ok(Replica { raft, machine, store, witness, earliest_campaign })
         })
     }
 
@@ -130,9 +134,16 @@ impl Replica {
         }
     }
 
-    /// Slows repeated elections down. On a slow disk or network each would otherwise time out before its votes arrive.
+    /// Keeps this replica from campaigning for a time from now. It still votes for others.
+    pub fn postpone_campaign(&self, delay: Duration) {
+        self.earliest_campaign.send_replace(std::time::Instant::now() + delay);
+    }
+
+    /// Applies [`Replica::postpone_campaign`], and slows repeated elections down. On a slow disk or network each would
+    /// otherwise time out before its votes arrive.
     async fn follow_elections(&self, on_leader: &(dyn Fn(ReplicaId) + Sync)) {
         let mut metrics = self.raft.server_metrics();
+        let mut earliest_campaign = self.earliest_campaign.subscribe();
         let (mut last_term, mut last_election, mut backoff) =
             (0, std::time::Instant::now(), Duration::ZERO);
         loop {
@@ -151,10 +162,12 @@ impl Replica {
                 backoff = if is_repeated { longer } else { Duration::ZERO };
                 (last_term, last_election) = (term, std::time::Instant::now());
             }
-            let pause = backoff.saturating_sub(last_election.elapsed());
+            let earliest = (last_election + backoff).max(*earliest_campaign.borrow_and_update());
+            let pause = earliest.saturating_duration_since(std::time::Instant::now());
             self.raft.runtime_config().elect(pause.is_zero());
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
+                _ = earliest_campaign.changed() => {}
                 () = tokio::time::sleep(pause), if !pause.is_zero() => {}
             }
         }

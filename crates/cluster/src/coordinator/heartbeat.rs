@@ -3,7 +3,7 @@
 use super::Coordinator;
 use super::messages::{Call, Heartbeat, Renewal, decode_renewal};
 use crate::membership::Contact;
-use crate::state::Space;
+use crate::state::{DEFAULT_LOST_AFTER, Space};
 use dvs_api::level::Level;
 use dvs_api::sync::lock;
 use dvs_sys::clock;
@@ -14,6 +14,17 @@ use tokio::time::timeout;
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// Without a renewal for this long, the host has lost contact with the leader.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A lock with the default time to live, 10 s, must outlast an election.
+const MAX_ELECTION_DELAY: Duration = Duration::from_secs(3);
+
+/// How long after a renewal a voter does not campaign. Raft's own timeout is an eighth of the default lease, and this
+/// keeps that ratio for longer ones.
+///
+/// The delay counts from renewals, which need a majority, and not from Raft's heartbeats: a leader that can send but not
+/// receive must not prevent an election.
+fn election_delay(lost_after: Duration) -> Duration {
+    (lost_after.saturating_sub(DEFAULT_LOST_AFTER) / 8).min(MAX_ELECTION_DELAY)
+}
 
 #[derive(Default)]
 pub(super) struct OwnLease {
@@ -55,6 +66,11 @@ impl Coordinator {
     /// Whether a leader has answered recently.
     pub fn is_in_contact(&self) -> bool {
         lock(&self.lease).age() < CONTACT_TIMEOUT
+    }
+
+    /// How much later than by default the voters replace a silent leader.
+    pub(super) fn election_delay(&self) -> Duration {
+        election_delay(lock(&self.lease).ttl)
     }
 
     pub(super) async fn send_heartbeats(self: Arc<Self>) {
@@ -115,6 +131,10 @@ impl Coordinator {
         self.level.send_replace(Some(level));
         // The next heartbeat asks for `lost_after`, and may shorten the lease even if its reply is lost.
         let ttl = ttl.unwrap_or(Duration::MAX).min(renewal.lost_after);
+        let delay = election_delay(ttl);
+        if let Some(local) = self.local().filter(|_| !delay.is_zero()) {
+            local.replica.postpone_campaign(delay);
+        }
         let has_lapsed = self.has_lapsed();
         let mut lease = lock(&self.lease);
         *lease = OwnLease { renewed: Some(sent), ttl, has_lapsed, ..*lease };
@@ -134,5 +154,16 @@ impl Coordinator {
                 }
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_election_delay_grows_with_the_lease_up_to_a_limit() {
+        let delays = [2, 4, 12, 20, 28, 3600].map(|it| election_delay(Duration::from_secs(it)));
+        assert_eq!(delays, [0, 0, 1, 2, 3, 3].map(Duration::from_secs));
     }
 }
