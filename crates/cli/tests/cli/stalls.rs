@@ -20,8 +20,8 @@ fn start(world: &World, options: &[&str], script: &str) -> Child {
 /// The daemons' pids, each with the number of its links.
 fn daemons(world: &World) -> Vec<(i32, usize)> {
     let folders =
-        dvs_node::folders::Folders { run: world.run_folder(), state: world.state_folder() };
-    let (reached, _) = dvs_node::cluster::connect_folders(&folders.live_nodes());
+        dvs_store::folders::Folders { run: world.run_folder(), state: world.state_folder() };
+    let (reached, _) = dvs_daemon::spawn::connect_folders(&folders.live_nodes());
     reached.iter().map(|(_, info)| (info.pid.cast_signed(), info.linked.len())).collect()
 }
 

@@ -2,8 +2,8 @@
 
 use super::{spawn, with_scripts};
 use crate::world::{LIMIT, World, eventually, process_with, read_until, wait};
-use dvs_node::client::Client;
-use dvs_node::protocol::{MoveStep, Request, Response};
+use dvs_api::client::Client;
+use dvs_api::protocol::{MoveStep, Request, Response};
 use dvs_sys::{process, repair, task};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};

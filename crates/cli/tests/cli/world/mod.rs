@@ -242,7 +242,8 @@ impl Drop for World {
 /// Variables that keep the developer's own toolchains, such as a pyenv `python3`, out of test containers.
 pub fn without_toolchains() -> [(&'static str, String); 5] {
     let path = std::env::var("PATH").unwrap_or_default();
-    let visible = path.split(':').filter(|folder| !dvs_node::is_hidden_on_host(Path::new(folder)));
+    let visible =
+        path.split(':').filter(|folder| !dvs_runtime::is_hidden_on_host(Path::new(folder)));
     let mut variables = ["PATH", "VIRTUAL_ENV", "CONDA_PREFIX", "JAVA_HOME", "GOROOT"]
         .map(|name| (name, String::new()));
     variables[0].1 = Vec::from_iter(visible).join(":");
@@ -386,12 +387,12 @@ pub fn process_with(argument: &str) -> Option<i32> {
 
 /// The process that has the folder of a daemon or shim.
 pub fn owner(folder: &Path) -> Option<i32> {
-    dvs_node::client::identify(folder).ok().map(|(_, pid)| pid.cast_signed())
+    dvs_api::client::identify(folder).ok().map(|(_, pid)| pid.cast_signed())
 }
 
 /// The shims of a node: their pids, and whether they serve a container.
 pub fn shims(run: &Path, node: &str) -> Vec<(i32, bool)> {
-    let folders = dvs_node::folders::Folders { run: run.to_owned(), state: PathBuf::new() };
+    let folders = dvs_store::folders::Folders { run: run.to_owned(), state: PathBuf::new() };
     let serves = |folder| files(folder).iter().any(|file| file.contains("/dc-"));
     let all = folders.live_shims(node);
     all.iter().filter_map(|folder| Some((owner(folder)?, serves(folder)))).collect()
