@@ -105,7 +105,6 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
         Command::Diff(arguments) => project::diff(&arguments),
         Command::Man { folder } => arguments::man::man(folder.as_deref()),
         Command::Fs(FsCommand::Check(arguments)) => containers::check::check(&arguments),
-        Command::Dc(command) => lists::dc(command),
         Command::Service(command) => services::execute(command),
         Command::Secret(command) => secrets::execute(Kind::Secret, command),
         Command::Config(command) => secrets::execute(Kind::Config, command),

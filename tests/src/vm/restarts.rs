@@ -13,7 +13,7 @@ const CRASHES: u32 = 50;
 /// Restarts of each machine's node.
 const RESTARTS: u32 = 1;
 /// Kills the daemon as soon as one answers.
-const CRASH: &str = "dvs dc ls >/dev/null && kill -9 $(cut -d' ' -f2 /run/dvs/nodes/*/number)";
+const CRASH: &str = "dvs ls >/dev/null && kill -9 $(cut -d' ' -f2 /run/dvs/nodes/*/number)";
 /// What is said on machines whose clocks differ.
 const WARNINGS: [&str; 2] = ["s in the future", "Clock skew detected"];
 

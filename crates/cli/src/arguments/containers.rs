@@ -115,7 +115,7 @@ impl Default for LifeArguments {
     }
 }
 
-/// Arguments of `dvs dc ls`, `dvs ls` and `dvs ps -a`.
+/// Arguments of `dvs ls` and `dvs ps -a`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   dvs ls

@@ -9,7 +9,7 @@ const COMMANDS: [(&str, &str); 8] = [
     ("Common commands", "run exec ls ps logs stop rm doctor"),
     (
         "Container commands",
-        "create start restart kill pause unpause attach wait inspect port cp rename update container dc",
+        "create start restart kill pause unpause attach wait inspect port cp rename update container",
     ),
     ("Image commands", "build pull push images rmi tag load save commit image login logout"),
     ("Project and service commands", "up down diff service secret config network"),

@@ -155,9 +155,6 @@ pub(crate) enum Command {
     /// Check and repair the files of detached containers.
     #[command(subcommand, after_help = "Examples:\n  dvs fs check web")]
     Fs(FsCommand),
-    /// List and remove containers (the older spelling of ls and rm).
-    #[command(subcommand, after_help = "Examples:\n  dvs dc ls\n  dvs dc rm web\n  dvs dc prune")]
-    Dc(DcCommand),
     /// The container commands in Docker's longer spelling.
     #[command(subcommand, after_help = "Examples:\n  dvs container ls\n  dvs container stop web")]
     Container(ContainerCommand),
@@ -560,26 +557,6 @@ pub(crate) struct PsArguments {
     pub(crate) label_match: Option<LabelMatch>,
     #[command(flatten)]
     pub(crate) list: ListArguments,
-}
-
-/// `dvs dc ...`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum DcCommand {
-    /// List the containers.
-    #[command(visible_aliases = ["list", "ps"])]
-    Ls(ContainersArguments),
-    /// Remove all stopped containers.
-    #[command(after_help = "Examples:\n  dvs dc prune")]
-    Prune(ListArguments),
-    /// Stop and remove containers.
-    #[command(after_help = "Examples:\n  dvs dc rm web db")]
-    Rm {
-        /// The containers.
-        #[arg(required = true, value_name = "CONTAINER")]
-        containers: Vec<String>,
-        #[command(flatten)]
-        list: ListArguments,
-    },
 }
 
 /// `dvs node ...`.

@@ -1,4 +1,4 @@
-//! Lists of containers (`dvs dc ls`) and everything about one (`dvs inspect`).
+//! Lists of containers (`dvs ls`) and everything about one (`dvs inspect`).
 
 use crate::arguments::containers::{ContainersArguments, LabelMatch, NamesArguments};
 use crate::caller::engine;
@@ -17,7 +17,7 @@ use dvs_api::settings::Settings;
 use dvs_engine::copies::status::Overview;
 use dvs_engine::syntax::{named_signals, times};
 
-/// `dvs dc ls`.
+/// `dvs ls`.
 ///
 /// # Errors
 /// For a filter that is none.

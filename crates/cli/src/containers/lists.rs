@@ -1,9 +1,8 @@
-//! `dvs ps` and `dvs dc`.
+//! `dvs ps`.
 
 use crate::arguments::containers::ContainersArguments;
-use crate::arguments::{DcCommand, ListArguments, PsArguments};
+use crate::arguments::{ListArguments, PsArguments};
 use crate::caller::engine;
-use crate::containers;
 use crate::containers::details;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
@@ -94,18 +93,6 @@ pub(crate) fn process_json(process: &ProcessInfo, why: bool) -> serde_json::Valu
         value["why"] = process.why.clone().into();
     }
     crate::output::with_home(value)
-}
-
-/// `dvs dc ...`.
-///
-/// # Errors
-/// When a container does not exist or cannot be removed.
-pub(crate) fn dc(command: DcCommand) -> Result<u8, Failure> {
-    match command {
-        DcCommand::Ls(arguments) => details::list(&arguments),
-        DcCommand::Rm { containers, list } => containers::remove_each(&containers, &list, true),
-        DcCommand::Prune(list) => containers::prune(&list),
-    }
 }
 
 #[cfg(test)]

@@ -126,7 +126,7 @@ pub(crate) fn kill(arguments: &KillArguments) -> Result<u8, Failure> {
     })
 }
 
-/// `dvs rm`, `dvs dc rm`.
+/// `dvs rm`.
 ///
 /// # Errors
 /// See [`each`].
@@ -154,11 +154,7 @@ pub(crate) fn remove(arguments: &RemoveArguments) -> Result<u8, Failure> {
 ///
 /// # Errors
 /// See [`each`].
-pub(crate) fn remove_each(
-    containers: &[String],
-    list: &ListArguments,
-    force: bool,
-) -> Result<u8, Failure> {
+fn remove_each(containers: &[String], list: &ListArguments, force: bool) -> Result<u8, Failure> {
     each(containers, list, "removed", |name| {
         if force && engine().remove_unavailable(name)? {
             return Ok(());
@@ -168,7 +164,7 @@ pub(crate) fn remove_each(
     })
 }
 
-/// `dvs dc prune`.
+/// `dvs container prune`.
 ///
 /// # Errors
 /// See [`each`].

@@ -37,7 +37,7 @@ fn bad_words_are_one_line_and_125() {
     world.run(&["--env-file", "/no/file", "--", "true"]).complains(125, &["/no/file"]);
     world.run(&["--image", "/no/image", "--", "true"]).complains(125, &["--image /no/image"]);
     world.output(&["exec", "nobody", "--", "true"]).complains(125, &["nobody", "dvs ls"]);
-    world.output(&["dc", "rm", "nobody"]).complains(125, &["nobody", "dvs ls"]);
+    world.output(&["rm", "-f", "nobody"]).complains(125, &["nobody", "dvs ls"]);
     world.output(&["ps", "nobody"]).complains(125, &["nobody"]);
     world.output(&["node", "stop", "nobody"]).complains(125, &["nobody", "dvs node ls"]);
     world.nothing_left();
@@ -80,10 +80,10 @@ fn folders_are_no_standard_input() {
 fn empty_lists() {
     let world = World::new();
     assert_eq!(world.output(&["node", "ls", "--json"]).json(), serde_json::json!([]));
-    assert_eq!(world.output(&["dc", "ls", "--json"]).json(), serde_json::json!([]));
+    assert_eq!(world.output(&["ls", "--json"]).json(), serde_json::json!([]));
     assert_eq!(world.output(&["ps", "--json"]).json(), serde_json::json!([]));
     assert!(world.output(&["node", "ls"]).good().starts_with("NODE "));
-    assert!(world.output(&["dc", "ls"]).good().starts_with("CONTAINER "));
+    assert!(world.output(&["ls"]).good().starts_with("CONTAINER "));
     assert!(world.output(&["ps"]).good().starts_with("CONTAINER "));
     world.nothing_left();
 }

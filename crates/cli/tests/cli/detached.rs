@@ -36,11 +36,11 @@ fn a_detached_container_is_kept_until_it_is_removed() {
     let logs = cluster.0.output(&["logs", "web"]);
     assert_eq!((logs.out.as_str(), logs.err.as_str()), ("out\n", "err\n"));
     // docker's fingers: ls shows what runs, -a what was.
-    assert_eq!(cluster.0.output(&["dc", "ls", "--json"]).json(), serde_json::json!([]));
-    for words in [&["dc", "ls", "-a", "--json"][..], &["ps", "-a", "--json"], &["ls", "-aq"]] {
+    assert_eq!(cluster.0.output(&["ls", "--json"]).json(), serde_json::json!([]));
+    for words in [&["ls", "-a", "--json"][..], &["ps", "-a", "--json"], &["ls", "-aq"]] {
         assert!(cluster.good(words).contains("web"), "{words:?}");
     }
-    assert!(cluster.good(&["dc", "ls", "-a"]).contains("Exited (3)"));
+    assert!(cluster.good(&["ls", "-a"]).contains("Exited (3)"));
     let listed = cluster.0.output(&["ls", "--filter", "label=app=shop", "-a", "--json"]).json();
     assert_eq!((&listed[0]["state"], &listed[0]["exit_code"]), (&"exited".into(), &3.into()));
     assert_eq!(cluster.good(&["ls", "-q", "--filter", "exited=0"]), "");
@@ -175,7 +175,7 @@ fn stopping_asks_first_and_then_forces() {
     let killed = cluster.0.output(&["kill", "--json", "killed"]).json();
     assert_eq!(killed["killed"], serde_json::json!(["killed"]));
     assert_eq!(cluster.inspect("killed")["exit_code"], 137);
-    let pruned = cluster.good(&["dc", "prune"]);
+    let pruned = cluster.good(&["container", "prune"]);
     assert_eq!(pruned.lines().count(), 4, "{pruned}");
     cluster.end();
 }

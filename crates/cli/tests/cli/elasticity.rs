@@ -32,7 +32,7 @@ fn start(cluster: &Cluster, options: &[&str], script: &str) {
 }
 
 fn nodes(cluster: &Cluster) -> String {
-    let list = cluster.0.output(&["dc", "ls", "--json"]).json();
+    let list = cluster.0.output(&["ls", "--json"]).json();
     let names = list[0]["nodes"].as_array().into_iter().flatten();
     names.filter_map(|name| name.as_str()).collect::<Vec<_>>().join(",")
 }
@@ -302,7 +302,7 @@ fn hosts_join_and_are_drained_from_any_host() {
         net.output_of(host, &["node", "join", "--token-file", "-"], &token).good();
     };
     let await_nodes = |wanted: &[&str]| {
-        let nodes = || net.output(1, &["dc", "ls", "--json"]).json()[0]["nodes"].clone();
+        let nodes = || net.output(1, &["ls", "--json"]).json()[0]["nodes"].clone();
         eventually("the container has its nodes", || nodes() == serde_json::json!(wanted));
     };
     net.output(1, &["node", "start", "--listen", &Net::address(1)]).good();

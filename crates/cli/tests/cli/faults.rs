@@ -63,7 +63,7 @@ fn the_command_is_killed_on_a_cluster() {
     kill(child.id().try_into().unwrap());
     assert_eq!(ended(child, output).code, 137);
     eventually("the container is gone", || {
-        world.output(&["dc", "ls", "--json"]).json() == serde_json::json!([])
+        world.output(&["ls", "--json"]).json() == serde_json::json!([])
     });
     // The nodes go on.
     world.run(&["--", "true"]).good();

@@ -20,7 +20,7 @@ volume create | data                | data      | "created":["data"]  | a/b     
 run | -d --name web --nodes 2 --place home -v data:/data --network shop -p 127.0.0.1:0:80 sh main | web | "container":"web" | --json true | --detach
 exec          | web cat /etc/hostname | web     | -                   | nobody true    | nobody
 ls            |                     | web       | "container":"web"   | -f odd=1       | odd
-dc ls         |                     | web       | "state":"running"   | -f odd=1       | odd
+container ls  |                     | web       | "state":"running"   | -f odd=1       | odd
 ps            | web                 | n1        | "container":"web"   | nobody         | nobody
 inspect       | web                 | running   | "state":"running"   | nobody         | nobody
 port          | web                 | 80/tcp    | :80                 | nobody         | nobody
@@ -62,7 +62,7 @@ volume rm     | data                | data      | "removed":["data"]  | nothing 
 run           | -d --name job echo said | job   | "container":"job"   | --restart x true | --restart
 logs          | -f job              | said      | "stream":"stdout"   | -n x job       | --tail
 wait          | job                 | 0         | "exit_code":0       |                | CONTAINER
-dc prune      |                     | job       | ["job"]             | extra          | extra
+container prune |                   | job       | ["job"]             | extra          | extra
 create        | --name new true     | new       | "container":"new"   | --restart x true | --restart
 rm            | new                 | new       | ["new"]             | nobody         | nobody
 run           | -d --name last true | last      | "container":"last"  | --restart x true | --restart
@@ -71,7 +71,7 @@ container ls  | -a                  | last      | "container":"last"  | -f odd=1
 container prune |                   | last      | ["last"]            | extra          | extra
 up            |                     | shop-a    | "container":"shop-a" | -f nothing    | nothing
 diff          |                     |           | [                   | -f nothing     | nothing
-dc rm         | shop-a              | shop-a    | ["shop-a"]          | nobody         | nobody
+rm            | -f shop-a           | shop-a    | ["shop-a"]          | -f nobody      | nobody
 down          |                     | shop-b    | "container":"shop-b" | -f nothing    | nothing
 node update   | --label-add a=b n1  | a=b       | "a":"b"             | nobody         | nobody
 service create | --name job --update-monitor 0s -- sh main | job | ["job"] | --replicas x -- true | --replicas

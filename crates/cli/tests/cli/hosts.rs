@@ -155,7 +155,7 @@ fn has_lost_n2(child: Child) {
 
 /// Pid of a host's daemon, once it answers.
 pub(crate) fn daemon(net: &Net, host: u16) -> i32 {
-    net.output(host, &["dc", "ls"]).good();
+    net.output(host, &["ls"]).good();
     owner(&net.run_folder(host).join(format!("nodes/n{host}"))).unwrap()
 }
 

@@ -247,7 +247,7 @@ fn published_ports_lead_to_servers_on_every_node_and_show_their_clients() {
     });
     let ports = world.output(&["port", "web", "--json"]).json();
     assert_eq!(ports.as_array().map(Vec::len), Some(2), "{ports}");
-    let listed = world.output(&["dc", "ls"]).out;
+    let listed = world.output(&["ls"]).out;
     assert!(listed.contains("->80/tcp"), "{listed}");
     let address = std::net::SocketAddr::new(ip, ports[0]["host_port"].as_u64().unwrap() as u16);
     let mut answered = std::collections::BTreeSet::new();
@@ -297,7 +297,7 @@ fn published_ports_outlive_a_node() {
     for _ in 0..6 {
         assert!(asked(address, "hello").0.ends_with(" hello"));
     }
-    world.output(&["dc", "rm", "web"]);
+    world.output(&["rm", "-f", "web"]);
     wait(child);
     world.nothing_left();
 }

@@ -313,15 +313,15 @@ fn exec_ps_and_rm() {
     let ran = world.output(&["exec", "web", "--", "sh", "-c", "echo $GREETING; exit 5"]);
     assert_eq!((ran.code, ran.out.as_str()), (5, "hi\n"), "{ran:?}");
     world.output(&["exec", "web", "--", "missing"]).complains(127, &["missing: command not found"]);
-    let list = world.output(&["dc", "ls", "--json"]).json();
+    let list = world.output(&["ls", "--json"]).json();
     assert_eq!(list[0]["container"], "web");
-    assert!(world.output(&["dc", "ls"]).good().contains("web"));
+    assert!(world.output(&["ls"]).good().contains("web"));
     let list = world.output(&["ps", "web", "--why", "--json"]).json();
     assert_eq!(list[0]["command"], "sleep 1000");
     assert!(list[0]["why"].as_str().unwrap().len() > 3);
     assert!(list[0]["cpu_seconds"].as_f64().unwrap() > 0.0, "{list}");
     assert!(world.output(&["ps", "web"]).good().contains("sleep 1000"));
-    assert_eq!(world.output(&["dc", "rm", "web"]).good(), "web\n");
+    assert_eq!(world.output(&["rm", "-f", "web"]).good(), "web\n");
     drop(output);
     assert_eq!(wait(child).code, 137);
     world.nothing_left();
@@ -340,7 +340,7 @@ fn names_are_unique_on_a_cluster() {
     world.run(&["--name", "web", "--", "true"]).complains(125, &["web", "dvs rm -f web"]);
     world.run(&["--nodes", "2", "--", "true"]).complains(125, &["2 nodes", "dvs node start"]);
     world.output(&["node", "stop", "n1"]).complains(125, &["web", "--force"]);
-    assert_eq!(world.output(&["dc", "rm", "web", "--json"]).json()["removed"][0], "web");
+    assert_eq!(world.output(&["rm", "-f", "web", "--json"]).json()["removed"][0], "web");
     drop(output);
     assert_eq!(wait(child).code, 137);
     world.output(&["node", "stop", "--all"]).good();

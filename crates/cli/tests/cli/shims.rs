@@ -150,7 +150,7 @@ fn the_death_of_a_shim_costs_its_own_container_that_node() {
     process::kill(home, libc::SIGKILL).unwrap();
     let ran = wait(run);
     assert!(ran.code == 125 && ran.err.contains("ended unexpectedly"), "{ran:?}");
-    eventually("it is gone", || cluster.list(&["dc", "ls"]).len() == 1);
+    eventually("it is gone", || cluster.list(&["ls"]).len() == 1);
     cluster.sleeps_on_n2("other");
     process::kill(cluster.shim("n1"), libc::SIGKILL).unwrap();
     assert_eq!(cluster.good(&["wait", "other"]), "137\n");
