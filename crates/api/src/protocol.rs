@@ -10,7 +10,6 @@ pub use crate::error::{EXIT_CANNOT_EXECUTE, EXIT_DVS, EXIT_KILLED, EXIT_NOT_FOUN
 use crate::manage::{ManageRequest, ManageResponse};
 use crate::tunnel::FarNode;
 pub use dvs_container::network::vxlan::Subnet;
-pub use dvs_net::Move;
 pub use dvs_net::messages::Protocol;
 pub use dvs_net::publish::{Publish, Published};
 use dvs_pm::placement::Policy;
@@ -19,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 /// Version of these messages; different versions refuse each other with a sentence. Also that of the messages
 /// between a daemon and its shims.
-pub const PROTOCOL: u32 = 11;
+pub const PROTOCOL: u32 = 12;
 /// First field of a hello.
 pub const MAGIC: u32 = 0x6476_7321;
 /// Most bytes of a container's or node's name.
@@ -129,8 +128,6 @@ pub enum Request {
     Visit(String, Box<ProgramOptions>),
     /// The program of this connection goes on without it. Answer: `Heard`.
     Detach,
-    /// One step of moving an end of a TCP connection of this container, which this daemon serves itself.
-    Move(String, MoveStep),
     /// Does the daemon know all [settings](crate::settings) of these options? Answer: `Done`.
     CheckSettings(Box<ContainerOptions>),
     /// About the images of other nodes. Answer: `Image`.
@@ -157,21 +154,6 @@ pub enum Request {
     CpuFeatures,
     /// About deployments from any host. Answer: `Replication`.
     Deploy(crate::deploy::DeployRequest),
-}
-
-/// The steps of a move, in their order. Answer: `Done`, unless another one is said.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MoveStep {
-    /// To the old node, with the socket beside it: it is to go to this one. Answer: `Moving`.
-    Begin(u16),
-    /// To the new node: it holds the frames. An unused socket of this family (`AF_*`) comes beside the answer.
-    Hold(Move, i32),
-    /// To the old node, with the socket: it forwards them. Then the connection is taken out of that and put into the other.
-    Redirect(Move),
-    /// To the new node, with the new socket.
-    Release(Move),
-    /// Instead, to the old node with the old socket: the connection stays.
-    Cancel(Move),
 }
 
 /// Daemon to command line.
@@ -209,8 +191,6 @@ pub enum Response {
     Nodes(Vec<NodeInfo>),
     /// To `Token`.
     Token(String),
-    /// To the first step of `Move`.
-    Moving(Move),
     /// Replaces `Failed` for a client that [asked for kinds](Hello::with_error_kinds).
     Error(crate::Error),
     /// To `Image`.

@@ -13,7 +13,6 @@ use dvs_api::protocol::{Ended, Failure, Hello, ProgramOptions, Request, Response
 use dvs_api::wire::{self, WireError};
 use dvs_runtime::handle::{Program, Started};
 use dvs_runtime::home::{Follower, Notify};
-use dvs_runtime::net::tcp_migration;
 use dvs_sys::descriptor;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -193,14 +192,6 @@ fn converse(
             Request::TakeIn(nodes, credentials) => {
                 let taken = tunnel::take_in_all(host, &nodes, &credentials, descriptors);
                 answers.send(&taken.map_or_else(Response::Failed, |()| Response::Done), &[])?;
-            }
-            Request::Move(container, step) => {
-                let done = host
-                    .with_part(&container, |part| tcp_migration::step(part, step, &descriptors));
-                // Before the helper goes on: it closes the old socket.
-                drop(descriptors);
-                let (answer, socket) = done.unwrap_or_else(|why| (Response::Failed(why), None));
-                answers.send(&answer, socket.as_ref().map(AsFd::as_fd).as_slice())?;
             }
             Request::Consensus(request) => {
                 let status = coordination::manage(host, &request, descriptors.into_iter().next());

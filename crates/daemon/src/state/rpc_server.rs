@@ -167,23 +167,6 @@ impl Host {
         }
     }
 
-    /// Does something with this node's part of a container, wherever its home is.
-    pub(crate) fn with_part<T>(
-        &self,
-        name: &str,
-        work: impl FnOnce(&Part) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        if let Ok(Served::Here(home)) = self.home(name) {
-            return work(home.part());
-        }
-        let part = lock(&self.parts).values().find_map(|slot| match slot {
-            PartSlot::Ready(part) if part.description.name == name => Some(Arc::clone(part)),
-            _ => None,
-        });
-        let none = || Failure::new(format!("this daemon itself serves no container called {name}"));
-        work(&*part.ok_or_else(none)?)
-    }
-
     fn part_of(&self, dc: u64, home: u16) -> Option<Arc<Part>> {
         match lock(&self.parts).get(&dc) {
             Some(PartSlot::Ready(part)) if part.description.home == home => Some(Arc::clone(part)),

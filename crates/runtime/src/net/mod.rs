@@ -8,4 +8,3 @@ pub(crate) mod inherited;
 pub mod neighbours;
 pub(crate) mod publish;
 pub(crate) mod socket_proxy;
-pub mod tcp_migration;

@@ -2,7 +2,6 @@
 //! scripts beside this file.
 
 mod hosts;
-mod moving;
 mod outside;
 
 use crate::world::cluster::Cluster;
