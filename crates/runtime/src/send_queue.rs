@@ -9,7 +9,7 @@ use crate::message_gate::MessageGate;
 use dvs_dvk::{Address, CallError, Endpoint, Lane};
 use std::collections::{HashMap, VecDeque};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Most bytes that wait for one destination on the bulk lane. Senders are held up by their own flow control long
@@ -28,16 +28,12 @@ pub(crate) struct Poster {
     lane: Lane,
     gate: Option<Arc<MessageGate>>,
     state: Mutex<State>,
-    /// A thread has ended.
-    idle: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     /// Only of those for which something waits or is being sent.
     queues: HashMap<Address, Queue>,
-    /// See [`Hold`].
-    held: bool,
 }
 
 struct Waiting {
@@ -58,9 +54,6 @@ struct Queue {
     is_delayed: bool,
 }
 
-/// While this lives nothing is sent, and what is posted waits: for an endpoint that may move.
-pub(crate) struct Hold(Arc<Poster>);
-
 impl Poster {
     pub(crate) fn new(endpoint: Endpoint, lane: Lane) -> Arc<Self> {
         Poster::with_gate(endpoint, lane, None)
@@ -71,7 +64,7 @@ impl Poster {
         lane: Lane,
         gate: Option<Arc<MessageGate>>,
     ) -> Arc<Self> {
-        Arc::new(Poster { endpoint, lane, gate, state: Mutex::default(), idle: Condvar::new() })
+        Arc::new(Poster { endpoint, lane, gate, state: Mutex::default() })
     }
 
     fn is_gated(&self) -> bool {
@@ -144,8 +137,7 @@ impl Poster {
     ) -> Result<(), CallError> {
         let is_gated = self.is_gated();
         let mut state = self.state();
-        let held = state.held;
-        if !held && !is_gated && !state.queues.contains_key(to) {
+        if !is_gated && !state.queues.contains_key(to) {
             // The lock is held, so that nobody overtakes.
             match self.endpoint.try_post_on(self.lane, to, body) {
                 Ok(()) => return Ok(()),
@@ -154,9 +146,7 @@ impl Poster {
             }
         }
         let queue = state.queues.entry(*to).or_default();
-        if !held {
-            self.start_sending(*to, queue);
-        }
+        self.start_sending(*to, queue);
         if queue.bytes >= limit {
             return Err(CallError::Busy { address: *to });
         }
@@ -182,19 +172,6 @@ impl Poster {
         queue.sending = spawned.is_ok();
     }
 
-    /// `None`: a message did not find room in time, or there is a hold already.
-    pub(crate) fn hold(self: &Arc<Self>, timeout: Duration) -> Option<Hold> {
-        let mut state = self.state();
-        if std::mem::replace(&mut state.held, true) {
-            return None;
-        }
-        let is_sending = |state: &mut State| state.queues.values().any(|queue| queue.sending);
-        let waited = self.idle.wait_timeout_while(state, timeout, is_sending);
-        let is_idle = waited.is_ok_and(|(_, wait)| !wait.timed_out());
-        // One that is not given out ends at once.
-        Some(Hold(Arc::clone(self))).filter(|_| is_idle)
-    }
-
     fn send_waiting(&self, to: Address) {
         while let Some(Waiting { body, then, .. }) = self.next(to) {
             // A deadline would leave a gap. It is the links that give up a silent node.
@@ -206,7 +183,6 @@ impl Poster {
                 work();
             }
         }
-        self.idle.notify_all();
     }
 
     /// `None` ends the thread that asks.
@@ -220,14 +196,9 @@ impl Poster {
             self.gate.iter().for_each(|gate| gate.wait());
             state = self.state();
         }
-        let held = state.held;
         let queue = state.queues.get_mut(&to)?;
         if queue.waiting.is_empty() {
             state.queues.remove(&to);
-            return None;
-        }
-        if held {
-            queue.sending = false;
             return None;
         }
         queue.waiting.pop_front().inspect(|it| queue.bytes -= it.body.len() + OVERHEAD)
@@ -235,32 +206,6 @@ impl Poster {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Hold {
-    /// What waits, in order for each destination.
-    pub(crate) fn waiting(&self) -> Vec<(Address, Vec<u8>)> {
-        let state = self.0.state();
-        let queues = state.queues.iter();
-        queues
-            .flat_map(|(to, queue)| queue.waiting.iter().map(|it| (*to, it.body.clone())))
-            .collect()
-    }
-
-    /// That is sent from elsewhere.
-    pub(crate) fn forget(self) {
-        self.0.state().queues.clear();
-    }
-}
-
-impl Drop for Hold {
-    fn drop(&mut self) {
-        let mut state = self.0.state();
-        state.held = false;
-        for (to, queue) in &mut state.queues {
-            self.0.start_sending(*to, queue);
-        }
     }
 }
 
@@ -311,9 +256,11 @@ mod tests {
         for side in 0..2 {
             let (_node, poster, [slow, _]) = congested();
             [poster.endpoint(), &slow][side].close();
-            let waited =
-                poster.idle.wait_timeout_while(poster.state(), LONG, |it| !it.queues.is_empty());
-            assert!(!waited.unwrap().1.timed_out());
+            let start = std::time::Instant::now();
+            while !poster.state().queues.is_empty() {
+                assert!(start.elapsed() < LONG, "messages still wait");
+                std::thread::sleep(Duration::from_millis(1));
+            }
         }
     }
 }

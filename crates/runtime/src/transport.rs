@@ -1,12 +1,11 @@
 //! How the parts of a container reach each other: every server's own transport, over DVK endpoints.
 
-use crate::fs::pending_calls::Askers;
 use crate::send_queue::Poster;
 use dvs_carry::{CarryMessage, CarryTransport, NodeGone};
 use dvs_dvk::{Address, CallError, Endpoint, Lane, Message, MessageKind};
 use dvs_fs::decode::decode_request;
 use dvs_fs::messages::{ClientId, Notice, Operation, Reply, Request};
-use dvs_fs::{FileServer, Notifier};
+use dvs_fs::{FileServer, Notifier, ReplySink};
 use dvs_fs_client::{Client, ClientError, ClientOptions, FsTransport, TransportError};
 use dvs_linux::ports::{PeerError, Peers};
 use dvs_net::streams::Streams;
@@ -61,7 +60,7 @@ struct RemoteFiles {
 ///
 /// # Errors
 /// The server does not answer, or refuses.
-pub fn connect_files(
+pub(crate) fn connect_files(
     endpoint: &Endpoint,
     server: Address,
     id: ClientId,
@@ -164,7 +163,6 @@ fn transport_error(error: &CallError) -> TransportError {
 #[derive(Default)]
 pub(crate) struct Clients {
     remote: Mutex<BTreeMap<ClientId, Address>>,
-    pub(super) askers: Arc<Askers>,
     poster: OnceLock<Arc<Poster>>,
     local: OnceLock<(ClientId, LocalDelivery)>,
     fenced: OnceLock<Box<dyn Fn(u16) + Send + Sync>>,
@@ -177,8 +175,8 @@ const MAX_CLIENTS: usize = dvs_pm::messages::MAX_MEMBERS;
 
 impl Clients {
     /// Notices to clients elsewhere are posted from here.
-    pub(crate) fn post_from(&self, endpoint: Endpoint) -> &Arc<Poster> {
-        self.poster.get_or_init(|| Poster::new(endpoint, Lane::Small))
+    pub(crate) fn post_from(&self, endpoint: Endpoint) {
+        self.poster.get_or_init(|| Poster::new(endpoint, Lane::Small));
     }
 
     /// Gives the server a request that came to its endpoint.
@@ -195,16 +193,13 @@ impl Clients {
             log::error!("node {} speaks for {:?}", source.node, request.client);
             return;
         }
-        let sink = match message.take_reply() {
-            Some(reply) => self.askers.sink((request.client, request.sequence), reply),
+        let sink: ReplySink = match message.take_reply() {
+            Some(reply) => Box::new(move |answer: Reply| {
+                reply.reply(postcard::to_stdvec(&answer).unwrap_or_default());
+            }),
             None => Box::new(drop),
         };
         server.handle(request, sink);
-    }
-
-    /// Where the clients that speak by messages are.
-    pub(super) fn addresses(&self) -> BTreeMap<ClientId, Address> {
-        self.remote.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The client on this node.
@@ -222,7 +217,7 @@ impl Clients {
     }
 
     /// A client speaks from this address. False: it claims another node, or there are too many.
-    pub(crate) fn heard(&self, client: ClientId, from: Address) -> bool {
+    fn heard(&self, client: ClientId, from: Address) -> bool {
         if client.node != from.node.0 {
             return false;
         }

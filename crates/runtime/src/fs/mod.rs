@@ -2,6 +2,4 @@
 
 pub(crate) mod bind_mounts;
 pub(crate) mod content;
-pub mod movable;
-pub(crate) mod pending_calls;
 pub mod server;

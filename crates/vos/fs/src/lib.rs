@@ -2,9 +2,8 @@
 //!
 //! - [`messages`]: the protocol between clients and the server; [`decode`]: reading it from bytes.
 //! - [`core`]: who may cache what, open files, locks, repeated requests. Pure.
-//! - [`tree`]: the tree itself, in memory or as a union of host folders.
+//! - [`tree`]: the tree itself, a union of host folders.
 //! - [`server`]: threads and time around the two.
-//! - [`state`]: all of it as bytes, for a server that moves.
 #![forbid(unsafe_code)]
 
 pub mod acl;
@@ -19,12 +18,11 @@ pub mod digests;
 pub mod messages;
 mod operation;
 pub mod server;
-pub mod state;
 pub mod tree;
 
 #[cfg(test)]
 mod test_random;
 
 pub use config::{ConfigError, IdMap, Image, LayoutOptions, Share, ShareMode, TreeConfig};
-pub use server::{Arriving, Clock, FileServer, Notifier, ReplySink, Still, SystemClock};
+pub use server::{Clock, FileServer, Notifier, ReplySink, SystemClock};
 pub use tree::host::{KeepFiles, Succession};

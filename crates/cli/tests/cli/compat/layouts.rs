@@ -23,10 +23,6 @@ const EXEMPT: &[&str] = &[
     // A daemon sends these only to shims of its own binary.
     "daemon/src/shim/messages.rs struct Birth",
     "daemon/src/shim/messages.rs struct First",
-    // A moving file server refuses the state of another release.
-    "vos/fs/src/core/",
-    "vos/fs/src/tree/memory",
-    "vos/fs/src/tree/host/moving.rs",
 ];
 /// The exception in `cli/`: commands that run on another host.
 const REMOTE_COMMANDS: &str = "cli/src/cluster/forward/";

@@ -5,16 +5,15 @@
 
 use super::interest::Instant;
 use super::{Command, Core};
-use crate::batch::{self, MAX_STEPS, Step};
+use crate::batch::{self, Step};
 use crate::messages::{ClientId, Operation, Outcome, Reply};
-use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
 /// Most commits of one client under way; it needs one.
 const MAX_COMMITS: usize = 4;
 
 /// A commit under way.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub(super) struct Commit {
     steps: VecDeque<Step>,
     /// Steps that were answered.
@@ -32,12 +31,6 @@ impl Commit {
         self.failed.extend(reply.result.as_ref().err().map(|errno| (self.done, *errno)));
         self.done += 1;
         self.busy = false;
-    }
-
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self) -> bool {
-        self.done as usize + self.steps.len() <= MAX_STEPS
-            && self.steps.iter().all(|step| crate::decode::check(&step.operation).is_ok())
     }
 }
 

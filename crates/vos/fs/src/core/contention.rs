@@ -6,7 +6,6 @@
 
 use super::interest::Instant;
 use crate::messages::{ClientId, InodeId};
-use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
 /// How long after a change another client's change makes a directory contended, milliseconds.
@@ -16,7 +15,7 @@ pub const CONTENDED_FOR: Instant = 10_000;
 /// Most directories that are remembered. Beyond it all count as contended until some are forgotten.
 pub const MAX_DIRECTORIES: usize = 1 << 16;
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy)]
 struct Changed {
     by: ClientId,
     at: Instant,
@@ -30,7 +29,7 @@ impl Changed {
 }
 
 /// Who has changed names where, lately.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub struct Contention {
     directories: HashMap<InodeId, Changed>,
 }
@@ -64,14 +63,6 @@ impl Contention {
     /// Forgets what is over.
     pub fn expire(&mut self, now: Instant) {
         self.directories.retain(|_, last| !last.is_over(now));
-    }
-}
-
-impl Contention {
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self, now: Instant) -> bool {
-        self.directories.len() <= MAX_DIRECTORIES
-            && self.directories.values().all(|last| last.at <= now)
     }
 }
 

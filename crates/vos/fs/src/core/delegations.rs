@@ -17,14 +17,13 @@ use super::subject::Subject;
 use super::{Command, Core, FENCE_AFTER, Recall, Running, Ticket, Waiting};
 use crate::messages::{ClientId, Credentials, InodeId, Notice, Operation, Stale};
 use crate::tree::{FileToken, Found, Life, Opened};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Most files delegated to one client at a time, but for those that it has made in leased directories.
 pub(super) const MAX_DELEGATIONS: usize = 256;
 
 /// An operation that waits for delegations or a page token before the tree does it.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub(super) struct Held {
     pub(super) running: Running,
     credentials: Credentials,
@@ -34,7 +33,7 @@ pub(super) struct Held {
 }
 
 /// Who has which file.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(super) struct Delegations {
     holders: HashMap<InodeId, ClientId>,
     counts: BTreeMap<ClientId, usize>,
@@ -278,23 +277,5 @@ impl Core {
         let (number, promised) = (commit.and_then(|it| it.number), commit.is_some());
         self.running.insert(ticket, running);
         out.push(Command::Execute { ticket, credentials, operation, files, number, promised });
-    }
-}
-
-impl Delegations {
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self) -> bool {
-        let mut left = self.counts.clone();
-        self.counts.values().all(|count| *count <= super::session::MAX_OPEN)
-            && self.holders.values().all(|holder| {
-                left.get_mut(holder).filter(|left| **left > 0).map(|left| *left -= 1).is_some()
-            })
-    }
-}
-
-impl Held {
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self) -> bool {
-        crate::decode::check(&self.operation).is_ok()
     }
 }

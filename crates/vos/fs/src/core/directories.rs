@@ -13,14 +13,13 @@ use super::subject::Subject;
 use super::{Command, Core, Waiting};
 use crate::batch::{LEASE_NUMBERS, Leased, MAX_LEASES};
 use crate::messages::{ClientId, InodeId, Operation, Outcome, Stale};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Ranges of numbers lie in this many places above [`LOWEST`], and so below 2^53 like all numbers.
 const RANGES: u64 = (1 << 52) / LEASE_NUMBERS;
 const LOWEST: u64 = 1 << 52;
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 struct Lease {
     holder: ClientId,
     first: u64,
@@ -31,7 +30,7 @@ struct Lease {
 }
 
 /// Who has which directory.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(super) struct Directories {
     leases: BTreeMap<InodeId, Lease>,
     /// The directory of each range, by its first number.
@@ -71,15 +70,6 @@ impl Directories {
     pub(super) fn end_client(&mut self, client: ClientId) {
         self.leases.retain(|_, lease| lease.holder != client);
         self.ranges.retain(|_, directory| self.leases.contains_key(directory));
-    }
-
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self) -> bool {
-        self.granted < crate::state::FAR
-            && self.ranges.len() == self.leases.len()
-            && self.leases.iter().all(|(directory, lease)| {
-                lease.first < 2 * LOWEST && self.ranges.get(&lease.first) == Some(directory)
-            })
     }
 }
 

@@ -11,14 +11,12 @@
 use super::subject::Subject;
 use super::{Core, Done, Ticket};
 use crate::messages::{ClientId, InodeId};
-use crate::state::MANY;
-use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
 /// The smallest page of any kernel.
 const PAGE: usize = 4096;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 struct Reader {
     client: ClientId,
     opens: u32,
@@ -31,7 +29,7 @@ struct Reader {
 }
 
 /// The files that are open for reading.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(super) struct Readers(HashMap<InodeId, Vec<Reader>>);
 
 /// The file whose size a finished operation may have changed, and that size.
@@ -142,11 +140,6 @@ impl Readers {
 
     fn of(&mut self, client: ClientId, inode: InodeId) -> Option<&mut Reader> {
         self.0.get_mut(&inode)?.iter_mut().find(|reader| reader.client == client)
-    }
-
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self) -> bool {
-        self.0.values().flatten().all(|reader| reader.opens < MANY)
     }
 }
 

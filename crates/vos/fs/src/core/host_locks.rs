@@ -14,7 +14,6 @@ use super::{Command, Core, OUTSIDE, SHARED_LEASE, Ticket};
 use crate::coverage::Coverage;
 use crate::messages::{ClientId, InodeId, LockFamily, LockRange, Outcome, Stale};
 use crate::tree::Outside;
-use serde::{Deserialize, Serialize};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +26,7 @@ const RETRY_AFTER: Instant = 10;
 /// A client and the sequence number of its request.
 type RequestId = (ClientId, u64);
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 enum Phase {
     #[default]
     Idle,
@@ -38,7 +37,7 @@ enum Phase {
 }
 
 /// One family of locks on one shared file.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 struct HostLock {
     /// What the server holds on the host.
     held: Coverage,
@@ -51,7 +50,7 @@ struct HostLock {
 }
 
 /// The host locks of all shared files.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(super) struct HostLocks {
     files: BTreeMap<Key, HostLock>,
     /// Files that have changed, are flushing or have a retry.
@@ -306,14 +305,6 @@ impl Core {
                 self.host_locks.files.insert(key, file);
                 self.permit(key);
             }
-        }
-    }
-
-    /// After a move of the server, its host locks must be acquired again.
-    pub(crate) fn lose_host_locks(&mut self) {
-        for key in Vec::from_iter(self.host_locks.files.keys().copied()) {
-            self.host_locks.files.entry(key).or_default().held = Coverage::default();
-            self.permit(key);
         }
     }
 }

@@ -6,10 +6,8 @@
 //! length of a lease after its last close, so that opening it again can keep the pages.
 
 use crate::messages::{Attributes, ClientId, InodeId, Stale, Time};
-use crate::state::MANY;
 use crate::tree::{Life, Version};
 use rustc_hash::FxHashMap;
-use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
 /// A point in time, milliseconds of the server's monotonic clock.
@@ -20,7 +18,7 @@ pub const NEVER: Instant = u64::MAX;
 /// Most names, attributes and contents that one client can hold; beyond it nothing may be cached.
 pub const MAX_INTERESTS: usize = 1 << 20;
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy)]
 struct Held {
     client: ClientId,
     until: Instant,
@@ -32,7 +30,7 @@ struct Held {
     means: Option<InodeId>,
 }
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy)]
 struct Content {
     client: ClientId,
     /// Open files of the client.
@@ -54,7 +52,7 @@ impl Content {
 }
 
 /// The part of an object's attributes that tells whether they were changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Shown {
     mode: u32,
     links: u32,
@@ -86,7 +84,7 @@ pub struct Conflict {
 }
 
 /// All interests of a DC's clients.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub struct Interests {
     attributes: FxHashMap<InodeId, Vec<Held>>,
     /// What all who hold an object's attributes have; nothing where they may have different ones.
@@ -523,14 +521,6 @@ fn drop_from<K: std::hash::Hash + Eq + Clone>(
         map.remove(key);
     }
     removed
-}
-
-impl Interests {
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self) -> bool {
-        self.counts.values().all(|count| *count < MANY as usize)
-            && self.content.values().flatten().all(|held| held.opens < MANY)
-    }
 }
 
 #[cfg(test)]

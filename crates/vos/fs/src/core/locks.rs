@@ -7,7 +7,6 @@
 
 use crate::coverage::Coverage;
 use crate::messages::{ClientId, InodeId, LockFamily, LockKind, LockOwner, LockRange};
-use crate::state::MANY;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -38,14 +37,14 @@ pub(crate) struct SavedLocks {
     pub(super) is_mapped: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Lock {
     owner: Owner,
     range: LockRange,
 }
 
 /// A request that waits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Waiter {
     inode: InodeId,
     family: LockFamily,
@@ -69,7 +68,7 @@ pub enum Answer {
 }
 
 /// All locks of a DC.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub struct Locks {
     held: HashMap<(InodeId, LockFamily), Vec<Lock>>,
     /// By ticket, which rises: first come, first served.
@@ -429,16 +428,6 @@ impl Locks {
         *self.counts.entry(client).or_default() += all.len();
         let lock = |(owner, range)| Lock { owner: (client, owner), range };
         self.held.insert(key, all.into_iter().map(lock).collect());
-    }
-}
-
-impl Locks {
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self) -> bool {
-        let held = self.held.values().flatten().map(|lock| lock.range);
-        let mut ranges = held.chain(self.waiting.values().map(|waiter| waiter.range));
-        self.counts.values().all(|count| *count < MANY as usize)
-            && ranges.all(|range| range.start <= range.end && range.kind != LockKind::Unlock)
     }
 }
 

@@ -44,7 +44,6 @@ mod revalidation;
 pub mod session;
 #[cfg(test)]
 mod simulation;
-mod state;
 pub mod subject;
 mod telling;
 #[cfg(test)]
@@ -69,7 +68,6 @@ use locks::Locks;
 use orphans::Orphans;
 use revalidation::ShortLeases;
 use rustc_hash::FxHashMap;
-use serde::{Deserialize, Serialize};
 use session::Session;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use subject::Subject;
@@ -136,7 +134,7 @@ pub enum Event {
 }
 
 /// What the tree has done.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Done {
     /// Something that has no result.
     Nothing,
@@ -215,7 +213,7 @@ pub enum Command {
 }
 
 /// An operation that the tree is doing.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 struct Running {
     client: ClientId,
     sequence: u64,
@@ -225,7 +223,7 @@ struct Running {
 }
 
 /// A finished operation whose answer waits for recalls.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 struct Waiting {
     running: Running,
     result: Result<Done, i32>,
@@ -239,7 +237,7 @@ struct Waiting {
 }
 
 /// A recall without its answer.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 struct Recall {
     client: ClientId,
     items: Vec<Stale>,
@@ -252,7 +250,7 @@ struct Recall {
 }
 
 /// The state of one DC's file-system server.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub struct Core {
     incarnation: u64,
     /// How long changes may wait for each other; `None`: for ever.
@@ -293,8 +291,7 @@ pub struct Core {
     /// Number of the last change of each thing, as far back as a running operation can need it.
     changed: HashMap<Stale, u64>,
     readers: Readers,
-    /// See [`Core::note_size`]. Empty when the tree does nothing, as when the server moves.
-    #[serde(skip)]
+    /// See [`Core::note_size`]. Empty when the tree does nothing.
     resized_meanwhile: BTreeMap<Ticket, u64>,
     /// Clients that have a file open for writing.
     writers: HashMap<InodeId, BTreeMap<ClientId, u32>>,

@@ -7,7 +7,6 @@
 use super::interest::Instant;
 use super::{Command, Core};
 use crate::messages::{InodeId, Notice};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Milliseconds until clients are told, by when most orphans are forgotten; and until they are told once more, since a
@@ -17,7 +16,7 @@ const DELAYS: [Instant; 2] = [50, 2_000];
 const MAX_TOLD: usize = 4096;
 
 /// For each of the [`DELAYS`], who waits, by when it is due. Only objects that are referred to are taken.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(super) struct Orphans([BTreeMap<Instant, BTreeSet<InodeId>>; 2]);
 
 impl Orphans {

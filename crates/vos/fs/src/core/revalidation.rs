@@ -6,12 +6,11 @@ use super::interest::{Instant, Interests};
 use super::{Command, Core, SHARED_LEASE};
 use crate::messages::{InodeId, Stale};
 use crate::tree::Outside;
-use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// The leases on shared files and names that are not watched.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(super) struct ShortLeases {
     expiry: HashMap<Stale, Instant>,
     /// The names among them that a client may take for existing.

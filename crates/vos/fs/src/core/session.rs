@@ -1,9 +1,7 @@
 //! What the server knows of one client's life: its requests, references and open files.
 
 use crate::messages::{Handle, InodeId, Outcome, Reply};
-use crate::state::FAR;
 use crate::tree::{FileToken, Life};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Most replies that are kept for repeated requests; the oldest are dropped first.
@@ -17,7 +15,7 @@ pub const MAX_RUNNING: usize = 8192;
 pub const MAX_OPEN: usize = 65536;
 
 /// An open file of a client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Open {
     /// The object.
     pub inode: InodeId,
@@ -49,7 +47,7 @@ pub enum Admission {
 }
 
 /// One client's life.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub struct Session {
     /// References of its kernel to objects.
     pub references: HashMap<InodeId, u64>,
@@ -141,21 +139,6 @@ impl Session {
     }
 }
 
-impl Session {
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self) -> bool {
-        self.open.len() <= MAX_OPEN
-            && self.running.len() <= MAX_RUNNING
-            && self.replies.len() <= MAX_REPLIES
-            && self.dropped.len() <= MAX_DROPPED
-            && self.next_handle < FAR
-            && self.open.iter().all(|(handle, open)| {
-                handle.0 <= self.next_handle || crate::batch::is_chosen(*handle, open.inode)
-            })
-            && self.references.values().all(|count| *count < FAR)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,7 +150,8 @@ mod tests {
             assert_eq!(session.admit(sequence, 0), Admission::New);
             session.answer(&Reply::new(sequence, Err(libc::EEXIST)), true);
         }
-        assert!(session.is_sound());
+        assert!(session.running.len() <= MAX_RUNNING && session.replies.len() <= MAX_REPLIES);
+        assert!(session.dropped.len() <= MAX_DROPPED);
         session
     }
 

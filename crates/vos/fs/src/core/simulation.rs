@@ -1,5 +1,5 @@
 //! Seeded simulation of the core with several clients that cache under leases, over a network that
-//! delays, reorders, repeats, loses and cuts, and a tree whose work takes any time. Now and then the server moves.
+//! delays, reorders, repeats, loses and cuts, and a tree whose work takes any time.
 //!
 //! The clients are models of a kernel with its client: they keep names and attributes for as long as
 //! their leases say, and pages of files as long as nobody recalls them. Every change writes a value of
@@ -497,7 +497,6 @@ impl World {
                     self.now = end;
                 }
             },
-            99 => (self.core, self.tree) = super::state::moved(&self.core, &self.tree, self.now),
             _ => {}
         }
         self.tick();

@@ -2,10 +2,9 @@
 
 use crate::messages::{Handle, InodeId, Operation, Stale};
 use crate::tree::{Effect, Renamed};
-use serde::{Deserialize, Serialize};
 
 /// The part of an operation that the core needs after the tree has done it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     /// `Hello`.
     Root,

@@ -14,7 +14,6 @@ use super::delegations::Held;
 use super::interest::Instant;
 use super::{Command, Core, FENCE_AFTER, Subject, Ticket};
 use crate::messages::{ClientId, InodeId, Notice, Operation, Outcome, Stale};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 #[cfg(test)]
@@ -23,7 +22,7 @@ mod tests;
 /// Most files with a token; more are refused with `ENOMEM`.
 const MAX_TOKENS: usize = 65_536;
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 struct Token {
     /// Clients that asked for it, with the sequence numbers of their requests. Never empty.
     queue: VecDeque<(ClientId, u64)>,
@@ -41,7 +40,7 @@ impl Token {
 }
 
 /// The tokens of all files.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(super) struct Tokens {
     files: BTreeMap<InodeId, Token>,
     /// Files for whose token a request or an operation waits.
@@ -81,15 +80,6 @@ impl Tokens {
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.first_deadline().map(|(due, _)| due)
-    }
-
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self, last_ticket: Ticket) -> bool {
-        self.files.len() <= MAX_TOKENS
-            && self.files.values().all(|token| {
-                (1..=super::MAX_CLIENTS).contains(&token.queue.len())
-                    && token.blocked.iter().all(|it| it.0 <= last_ticket && it.1.is_sound())
-            })
     }
 }
 

@@ -12,8 +12,6 @@
 
 use super::interest::Instant;
 use crate::messages::{Change, ClientId, InodeId, Named, Notice, Stale, Touch, Watched};
-use crate::state::FAR;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 /// Least time between two notices to one client that nobody waits for, milliseconds.
@@ -30,7 +28,7 @@ const MAX_PLACES: usize = 65_536;
 /// How far back it is looked whether a change is one that waits already.
 const LOOK_BACK: usize = 64;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 struct Waiting {
     /// None: something only wants to be confirmed.
     change: Option<Change>,
@@ -40,7 +38,7 @@ struct Waiting {
     confirm: Option<u64>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 struct Line {
     watched: Watched,
     waiting: VecDeque<Waiting>,
@@ -54,7 +52,7 @@ struct Line {
 }
 
 /// The clients that are told.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(super) struct Watching {
     lines: BTreeMap<ClientId, Line>,
     /// By which names files are open for writing, since closing one names none.
@@ -303,13 +301,6 @@ impl Watching {
     /// When [`Watching::take`] has something.
     pub(super) fn next_deadline(&self, confirmed: impl Fn(u64) -> bool) -> Option<Instant> {
         self.lines.values().filter_map(|line| line.due(&confirmed)).min()
-    }
-}
-
-impl Watching {
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self) -> bool {
-        self.places.len() <= MAX_PLACES && self.lines.values().all(|line| line.told < FAR)
     }
 }
 

@@ -7,12 +7,9 @@
 mod changes;
 pub(crate) mod execute;
 mod locking;
-mod moving;
 mod promises;
 #[cfg(test)]
 mod tests;
-
-pub use moving::{Arriving, Still};
 
 use crate::config::{ConfigError, LayoutOptions, TreeConfig};
 use crate::core::{CIRCLE_PATIENCE, Command, Core, Event, Load};
@@ -24,7 +21,7 @@ use dvs_journal::Journal;
 use dvs_pool::{Limits, Pool};
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// Threads for what may take long; further jobs run on their callers' threads.
@@ -87,8 +84,6 @@ struct Shared {
     /// A client is told of changes.
     watched: AtomicBool,
     promises: promises::Promises,
-    /// Whether it has moved away. Locked for writing while it is [`Still`].
-    departed: RwLock<bool>,
 }
 
 #[derive(Default)]
@@ -204,15 +199,7 @@ impl FileServer {
     ) -> Self {
         let now = clock.real();
         let incarnation = (now.seconds as u64) << 30 ^ u64::from(now.nanoseconds);
-        Self::with_core(Core::new(incarnation, Some(CIRCLE_PATIENCE)), tree, clock, notifier)
-    }
-
-    fn with_core(
-        core: Core,
-        tree: Arc<dyn Tree>,
-        clock: Arc<dyn Clock>,
-        notifier: Arc<dyn Notifier>,
-    ) -> Self {
+        let core = Core::new(incarnation, Some(CIRCLE_PATIENCE));
         let shared = Arc::new(Shared {
             core: Mutex::new(core),
             sinks: Mutex::default(),
@@ -226,7 +213,6 @@ impl FileServer {
             journal: OnceLock::new(),
             watched: AtomicBool::new(false),
             promises: promises::Promises::default(),
-            departed: RwLock::default(),
         });
         let pool = Pool::new(WORKERS);
         let timer = {
@@ -306,7 +292,7 @@ impl FileServer {
 
     /// The client will not be heard of again: its open files, locks and leases end.
     pub fn client_gone(&self, client: ClientId) {
-        step_unasked(&self.shared, &self.pool, Event::ClientGone(client));
+        step(&self.shared, &self.pool, Event::ClientGone(client));
         lock(&self.shared.sinks).retain(|(owner, _), _| *owner != client);
     }
 
@@ -338,14 +324,6 @@ impl Drop for FileServer {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// [`step`] for what is no request: it waits while the server is [`Still`], and is nothing to one that has left.
-fn step_unasked(shared: &Arc<Shared>, pool: &Pool, event: Event) {
-    let departed = shared.departed.read().unwrap_or_else(PoisonError::into_inner);
-    if !*departed {
-        step(shared, pool, event);
-    }
 }
 
 /// Lets the core take an event and does what it wants, and what comes of that.
@@ -495,10 +473,6 @@ fn watch(shared: &Arc<Shared>, pool: &Pool) {
     let started = std::thread::Builder::new().name("fs-watch".into()).spawn(move || {
         while let Some(taken) = tree.await_outside_changes() {
             let Some(shared) = weak.upgrade() else { return };
-            let departed = shared.departed.read().unwrap_or_else(PoisonError::into_inner);
-            if *departed {
-                return;
-            }
             let order = lock(&shared.outside_changes);
             let all =
                 [taken, tree.revalidate(&[])].into_iter().filter(|it| *it != Outside::default());
@@ -529,7 +503,7 @@ fn keep_time(shared: &Arc<Shared>, pool: &Pool) {
             continue;
         }
         drop(timer);
-        step_unasked(shared, pool, Event::Tick);
+        step(shared, pool, Event::Tick);
         if tidy <= now {
             tidy = now + TIDY_EVERY;
             // Not here, and one at a time: a file system of the host may hang.

@@ -1,7 +1,6 @@
 //! The whole server with threads: requests in, replies and notices out.
 
 mod circles;
-mod moving;
 mod outside;
 mod together;
 

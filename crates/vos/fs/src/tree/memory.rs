@@ -1,6 +1,4 @@
-//! A whole POSIX tree in memory: for the simulator and as the model that the host tree is tested against.
-
-mod moving;
+//! A whole POSIX tree in memory, for tests only: for the simulator and as the model that the host tree is tested against.
 
 use super::{
     Caller, Capacity, Effect, FileToken, Found, Life, Looked, Make, Opened, Renamed, Result, Tree,
@@ -10,23 +8,21 @@ use crate::messages::{
     AttributeChanges, Attributes, DirectoryEntry, InodeId, MAX_DIRECTORY_ENTRIES, MAX_IO,
     MAX_XATTR, ROOT, Time, TimeChange,
 };
-use crate::state::{PackedTree, StateError};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard};
 
 /// Largest file, bytes: far beyond what tests need, so that a wrong offset cannot exhaust memory.
 pub const MAX_FILE: u64 = 1 << 26;
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 enum Body {
-    File(#[serde(with = "serde_bytes")] Vec<u8>),
+    File(Vec<u8>),
     Directory(BTreeMap<Vec<u8>, u64>),
     Link(Vec<u8>),
     Special,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 struct Object {
     attributes: Attributes,
     body: Body,
@@ -38,14 +34,14 @@ struct Object {
     open: u32,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 struct OpenFile {
     object: u64,
     flags: u32,
     listing: Vec<(Vec<u8>, u64, u32)>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 struct State {
     objects: HashMap<u64, Object>,
     next: u64,
@@ -798,10 +794,6 @@ impl Tree for MemoryTree {
             object.references = object.references.saturating_sub(references);
         }
         state.collect(inode.number);
-    }
-
-    fn pack(&self) -> std::result::Result<PackedTree, StateError> {
-        Ok(PackedTree::Memory(self.to_bytes()))
     }
 
     fn place(&self, inode: InodeId) -> Option<(InodeId, Vec<u8>)> {

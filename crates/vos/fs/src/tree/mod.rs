@@ -1,4 +1,4 @@
-//! The tree of a DC as the server sees it: a storage trait and its two implementations.
+//! The tree of a DC as the server sees it: a storage trait, its implementation, and a model for tests.
 //!
 //! A tree knows objects, names and open files; it knows no clients, leases or locks (those are the
 //! [core](crate::core)'s). Every operation that changes something answers *what* it changed, as
@@ -7,6 +7,7 @@
 //! Operations are synchronous and may be called from many threads at once. Errors are errno values.
 
 pub mod host;
+#[cfg(any(test, feature = "test-support"))]
 pub mod memory;
 
 use crate::coverage::Coverage;
@@ -14,18 +15,16 @@ use crate::messages::{
     AttributeChanges, Attributes, Change, Credentials, DirectoryEntry, InodeId, LockFamily,
     LockRange, MAX_NAME, Stale, Time, Watched,
 };
-use crate::state::{PackedTree, StateError};
-use serde::{Deserialize, Serialize};
 
 /// Result of a tree operation; the error is an errno.
 pub type Result<T> = std::result::Result<T, i32>;
 
 /// An open file or directory of a tree.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FileToken(pub u64);
 
 /// How an object or a name can change, which decides how long it may be cached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Life {
     /// Only through this server, and it is not expected to: a read-only image.
     Image,
@@ -46,7 +45,7 @@ impl Life {
 }
 
 /// An object that was found or made.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Found {
     /// Its attributes.
     pub attributes: Attributes,
@@ -55,7 +54,7 @@ pub struct Found {
 }
 
 /// Answer to a lookup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Looked {
     /// The object, or none by this name.
     pub found: Option<Found>,
@@ -64,7 +63,7 @@ pub struct Looked {
 }
 
 /// What an operation made stale for those that have cached it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// Attributes of the object.
     Attributes(InodeId),
@@ -93,7 +92,7 @@ pub struct HostFile {
 }
 
 /// Result of opening.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Opened {
     /// The open file.
     pub file: FileToken,
@@ -127,7 +126,7 @@ pub struct Outside {
 }
 
 /// Result of a change of content.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wrote {
     /// Bytes taken.
     pub length: u32,
@@ -138,7 +137,7 @@ pub struct Wrote {
 }
 
 /// Tells two states of a file's content apart, as far as attributes can.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Version {
     /// Bytes.
     pub size: u64,
@@ -155,7 +154,7 @@ impl From<&Attributes> for Version {
 }
 
 /// What `statfs` shows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capacity {
     /// Block size in bytes.
     pub block_size: u32,
@@ -172,7 +171,7 @@ pub struct Capacity {
 }
 
 /// Result of a rename.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Renamed {
     /// The object that moved, if a client may know it.
     pub moved: Option<InodeId>,
@@ -454,13 +453,6 @@ pub trait Tree: Send + Sync {
     }
     /// Drops the objects of a predecessor that nobody holds.
     fn sweep(&self) {}
-    /// What a server on another node goes on with. No operation runs meanwhile.
-    ///
-    /// # Errors
-    /// [`StateError::Stays`].
-    fn pack(&self) -> std::result::Result<PackedTree, StateError> {
-        Err(StateError::Stays("its tree has no form in which to be sent"))
-    }
     /// Whether opening for writing or changing the object can take long (a large copy), so that it
     /// belongs on a thread that may wait.
     fn is_slow_to_change(&self, _inode: InodeId) -> bool {

@@ -152,8 +152,6 @@ pub(super) enum Way {
     Reads,
     /// The server has died just now, and its journal says all.
     Continues,
-    /// The server comes from another node, and brings all that is no descriptor.
-    Moves,
 }
 
 impl HostTree {
@@ -170,7 +168,7 @@ impl HostTree {
         options: &LayoutOptions,
         succession: Option<Succession>,
     ) -> Result<Self, ConfigError> {
-        Self::build(config, options, false, succession, None)
+        Self::build(config, options, false, succession)
     }
 
     /// Builds a tree that outlives its server, or goes on with that of a server that has died.
@@ -191,7 +189,6 @@ impl HostTree {
             &LayoutOptions::default(),
             true,
             None,
-            None,
         )?;
         let mut found = Recovered::default();
         for region in (0..tree.regions.len()).filter(|region| tree.keeps_marks(*region)) {
@@ -203,13 +200,11 @@ impl HostTree {
         Ok(found)
     }
 
-    /// `way`: where that is not to be seen from the rest.
-    pub(super) fn build(
+    fn build(
         config: &TreeConfig,
         options: &LayoutOptions,
         only_look: bool,
         succession: Option<Succession>,
-        way: Option<Way>,
     ) -> Result<Self, ConfigError> {
         let state = |error: std::io::Error| ConfigError::Folder {
             what: "state folder",
@@ -217,9 +212,7 @@ impl HostTree {
             error,
         };
         let upper_folder = folder("state folder", &config.upper)?;
-        let way = if let Some(way) = way {
-            way
-        } else if succession.as_ref().is_some_and(|it| it.predecessor.is_some()) {
+        let way = if succession.as_ref().is_some_and(|it| it.predecessor.is_some()) {
             Way::Continues
         } else if config.kept && kept::begin(config, upper_folder.as_fd(), only_look)? {
             Way::Reads
@@ -306,13 +299,12 @@ impl HostTree {
         }
         let (region, root) = ((region, libc::S_IFDIR), Some(Arc::new(root)));
         tree.add_region(region, root, Some(ROOT.number), None, again).map_err(failed)?;
-        // A server that moves may yet go on where it is, and use what is there.
-        if again && !only_look && way != Way::Moves {
+        if again && !only_look {
             super::recover::empty(tree.work.as_fd()).map_err(failed)?;
         }
         if way == Way::Continues {
             tree.recall_union();
-        } else if way != Way::Moves {
+        } else {
             tree.furnish(config, options, again).map_err(failed)?;
         }
         tree.add_shares(config, options, way)?;
@@ -526,20 +518,13 @@ impl HostTree {
         let place = |errno: i32| no_place(share, errno);
         components(&share.host)?;
         components(&share.path)?;
-        let path = if way == Way::Moves {
-            share.path.clone()
-        } else {
-            self.follow_image_links(&share.path)
-        };
+        let path = self.follow_image_links(&share.path);
         let names = components(&path)?;
         let Some((last, above)) = names.split_last() else { return Err(place(libc::EBUSY)) };
         let (host, kind) = shared(&share.host)?;
-        // A server that moves knows where its shares are by now.
-        let above = if way == Way::Moves { &[] } else { above };
         let directory = self.walk(above).map_err(place)?;
         // The place itself must be there, for its directory's listing.
         let at = match kind {
-            _ if way == Way::Moves => Ok(directory),
             libc::S_IFDIR => self.walk(&names),
             _ => self.place_for_file(directory, last),
         };

@@ -37,7 +37,6 @@ pub mod listing;
 mod locking;
 mod marks;
 pub mod mirror;
-mod moving;
 mod names;
 mod news;
 mod nodes;
@@ -75,7 +74,6 @@ use crate::coverage::Coverage;
 use crate::messages::{
     AttributeChanges, DirectoryEntry, InodeId, LockFamily, LockRange, Stale, Watched,
 };
-use crate::state::{PackedTree, StateError};
 use attributes::Override;
 use checksums::Checksums;
 use files::OpenFile;
@@ -526,10 +524,6 @@ impl Tree for HostTree {
         let dead = self.table().take_dead();
         self.bury(dead);
         HostTree::write_down(self);
-    }
-
-    fn pack(&self) -> std::result::Result<PackedTree, StateError> {
-        self.to_bytes().map(PackedTree::Host)
     }
 
     fn digests(

@@ -8,9 +8,7 @@
 //! All of this is one short lock; no system call is made under it.
 
 use super::shortage::Shortage;
-use super::succession::SavedLower;
 use crate::messages::{InodeId, ROOT, Stale};
-use crate::state::{FAR, MANY};
 use rustc_hash::FxHashMap as HashMap;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashSet, VecDeque};
@@ -64,8 +62,7 @@ impl From<&dvs_sys::hostfile::Status> for Key {
 }
 
 /// An object of a read-only layer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "SavedLower", into = "SavedLower")]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Lower {
     /// Path from the layer's root; `.` for the root.
     pub(super) path: Arc<CString>,
@@ -82,7 +79,7 @@ pub(super) enum Side {
 }
 
 /// A known object.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 pub(super) struct Record {
     pub(super) number: u64,
     pub(super) region: usize,
@@ -95,12 +92,9 @@ pub(super) struct Record {
     pub(super) others: Vec<(Place, Side)>,
     pub(super) upper: Option<Key>,
     pub(super) lower: Option<Lower>,
-    #[serde(skip)]
     pub(super) upper_fd: Option<Arc<OwnedFd>>,
-    #[serde(skip)]
     pub(super) lower_fd: Option<Arc<OwnedFd>>,
     /// The upper file as somebody has it open, see [`super::HostTree::quickest`].
-    #[serde(skip)]
     pub(super) opened: Weak<OwnedFd>,
     /// The descriptors stay: the root of a region, or something without a name or about to be renamed.
     pub(super) pinned: u32,
@@ -167,34 +161,24 @@ impl New {
 }
 
 /// All known objects.
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(super) struct Table {
     records: HashMap<u64, Record>,
     by_key: HashMap<(usize, Key), u64>,
     /// Numbers of objects, also of those that have been forgotten.
     numbers: HashMap<(usize, Key), u64>,
     /// Numbers that came from another tree. No other file may derive one of them.
-    #[serde(skip)]
     reserved: HashSet<u64>,
     /// The places of the forgotten objects in `numbers`. A program may still remember their numbers.
-    #[serde(skip)]
     forgotten: HashMap<u64, Place>,
     /// A program may remember the number of an object that still has a name, but no place here.
-    #[serde(skip, default = "is_lacking_after_transfer")]
     pub(super) lacks_places: bool,
     /// Files that exist no longer.
-    #[serde(skip)]
     dead: Vec<Dead>,
     /// Records with descriptors, in the order in which they will be looked at.
-    #[serde(skip)]
     cached: VecDeque<u64>,
     /// Objects that have changed since that was last asked, where somebody asks.
-    #[serde(skip)]
     changed: Option<Vec<u64>>,
-}
-
-fn is_lacking_after_transfer() -> bool {
-    true
 }
 
 impl Table {
@@ -720,17 +704,5 @@ impl Table {
     #[cfg(test)]
     pub(super) fn load(&self) -> (usize, usize) {
         (self.records.len(), self.records.values().map(Record::descriptors).sum())
-    }
-}
-
-impl Record {
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self, table: &Table) -> bool {
-        let mut places = self.place.iter().chain(self.others.iter().map(|(place, _)| place));
-        table.records.get(&self.number).is_some_and(|found| std::ptr::eq(found, self))
-            && places.all(|(_, name)| crate::tree::check_name(name).is_ok())
-            && self.others.len() <= MAX_OTHER_NAMES
-            && self.pinned < MANY
-            && self.references.max(self.children).max(self.open) < FAR
     }
 }

@@ -136,12 +136,6 @@ impl From<&Lower> for SavedLower {
     }
 }
 
-impl From<Lower> for SavedLower {
-    fn from(lower: Lower) -> Self {
-        SavedLower::from(&lower)
-    }
-}
-
 impl From<SavedLower> for Lower {
     fn from(SavedLower(path, key, empty): SavedLower) -> Self {
         Lower { path: Arc::new(CString::new(path).unwrap_or_default()), key, empty }

@@ -8,7 +8,6 @@ mod keeping;
 mod lasting;
 mod layers;
 mod model;
-mod moving;
 mod news;
 mod numbers;
 mod places;

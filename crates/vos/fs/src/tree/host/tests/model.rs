@@ -213,8 +213,6 @@ enum Again<'a> {
     Kept(&'a dyn Fn() -> HostTree),
     /// Its server died, and the programs with their open files live on.
     Lasting(&'a dyn Fn() -> HostTree),
-    /// Its server moves, with all open files.
-    Moving(&'a TreeConfig),
 }
 
 /// `again`: the host tree is now and then opened anew, by which nothing must change.
@@ -229,11 +227,7 @@ fn compare(mut random: Random, host: HostTree, again: Option<Again<'_>>) {
     ];
     for number in 0..STEPS {
         let again = again.filter(|_| number % REOPEN_EVERY == REOPEN_EVERY - 1);
-        if let Some(Again::Moving(config)) = again {
-            for side in &mut sides {
-                side.tree = super::moving::moved(&*side.tree, config);
-            }
-        } else if let Some(again @ (Again::Kept(open) | Again::Lasting(open))) = again {
+        if let Some(again @ (Again::Kept(open) | Again::Lasting(open))) = again {
             if let Again::Kept(_) = again {
                 for side in &mut sides {
                     for (file, _) in std::mem::take(&mut side.open) {
@@ -368,29 +362,5 @@ fn a_union_whose_server_dies_is_the_same_to_programs_that_live_on() {
         let line = Line::new();
         let again = || line.next(&config);
         compare(Random::new(random.next()), again(), Some(Again::Lasting(&again)));
-    }
-}
-
-#[test]
-fn a_union_whose_server_moves_is_the_same() {
-    let mut random = Random::from_environment("moving model");
-    let (host_uid, host_gid) = dvs_sys::process::effective_ids();
-    for round in 0..ROUNDS {
-        let folder = Folder::new("model");
-        let image = Folder::new("model-image");
-        std::fs::create_dir_all(image.at("image")).expect("made");
-        furnish(&open(&image, Vec::new()));
-        let root = image.at("upper/root");
-        let config = if round % 2 == 0 {
-            let ids = IdMap::Single { host_uid, host_gid, uid: 0, gid: 0 };
-            configuration(&folder, Image::Directory(root), Vec::new(), ids)
-        } else {
-            let writes = round % 4 == 1 && own_ids() == IdMap::Identity;
-            let mode = if writes { ShareMode::ReadWrite } else { ShareMode::CopyOnWrite };
-            let shares = vec![share(&root.join("w"), "/w", mode)];
-            configuration(&folder, Image::Directory(folder.folder("image")), shares, own_ids())
-        };
-        let tree = HostTree::open(&config).expect("a tree");
-        compare(Random::new(random.next()), tree, Some(Again::Moving(&config)));
     }
 }
