@@ -119,10 +119,8 @@ pub struct Container {
     pub warnings: Vec<String>,
     /// Cgroup folders of the container.
     pub cgroups: Vec<String>,
-    /// `/usr` may be a FUSE mount of its own. Otherwise one of that name belongs to the stage, which is being dropped.
-    pub(crate) has_own_usr: bool,
     pub(crate) keeper: Mutex<Keeper>,
-    /// The roots of its FUSE mounts and its mount namespace; empty if only its processes hold them.
+    /// The root of its FUSE mount and its mount namespace; empty if only its processes hold them.
     pub(crate) mounts: Mutex<Vec<OwnedFd>>,
 }
 
@@ -218,8 +216,7 @@ impl Container {
     pub fn connections(&self) -> BTreeSet<u32> {
         let table = std::fs::read(format!("/proc/{}/mountinfo", self.init)).unwrap_or_default();
         let table = String::from_utf8_lossy(&table);
-        let places = ["/", "/usr"].into_iter().take(1 + usize::from(self.has_own_usr));
-        places.filter_map(|it| crate::fuse::minor_of(&table, it.as_ref())).collect()
+        crate::fuse::minor_of(&table, Path::new("/")).into_iter().collect()
     }
 
     /// From now on the container outlives this daemon: when it has died the keeper waits so long at this

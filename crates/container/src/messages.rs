@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 /// Version of what keepers and launchers say to a successor of their daemon, which may be of another
 /// version of DVS, and of what it finds in the journal.
-pub const VERSION: u16 = 4;
+pub const VERSION: u16 = 5;
 
 /// Daemon to keeper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,8 +61,7 @@ pub enum FromKeeper {
     Forked(Result<u32, i32>),
     /// Everything is there but what [`Finish`] does. With it: the seccomp listener, the launcher's
     /// socket, the pidfd of pid 1, the multiplexer of its terminals, its mount namespace, the handles of a DC's network,
-    /// and, with a FUSE root, its `/dev/fuse` and that of a second file system, which may become its `/usr`;
-    /// nobody has asked them anything yet.
+    /// and, with a FUSE root, its `/dev/fuse`, which nobody has asked anything yet, and that root.
     Prepared {
         /// Pid of pid 1 outside.
         init: u32,
@@ -118,13 +117,10 @@ pub enum FromKeeper {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToPrepared {
     /// Open these files of the root, which somebody serves now, so that the kernel has them when they are
-    /// needed; `/usr` gets its own file system before, if it is to have one. No answer; given up when the next
-    /// message comes.
+    /// needed. No answer; given up when the next message comes.
     Look {
         /// Absolute paths.
         paths: Vec<Bytes>,
-        /// See [`Finish`].
-        own_usr: bool,
     },
     /// Become a container; exactly once, as the last of these.
     Finish(Finish),
@@ -145,8 +141,6 @@ pub struct Finish {
     pub clocks: ClockOffsets,
     /// Pid of the first program.
     pub first_pid: Option<u32>,
-    /// `/usr` is the second FUSE file system, which is served, too.
-    pub own_usr: bool,
     /// `/dev/shm` is that of a FUSE root, which other nodes see; else it is in memory.
     pub shares_memory: bool,
     /// Made in this order.

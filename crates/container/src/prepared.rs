@@ -39,11 +39,8 @@ pub struct Prepared {
     network: Option<Handles>,
     /// `/dev/fuse` of a FUSE root.
     fuse: Option<OwnedFd>,
-    /// That of what may become its `/usr`.
-    usr: Option<OwnedFd>,
-    /// The roots of both. Holding them reserves their minor numbers, even after an unmount.
-    fuse_roots: Vec<OwnedFd>,
-    own_usr: bool,
+    /// That root. Holding it reserves its minor number, even after an unmount.
+    fuse_root: Option<OwnedFd>,
     shares_memory: bool,
     binds: Vec<Bind>,
     options: SandboxOptions,
@@ -91,9 +88,7 @@ impl Prepared {
                 Network::Loopback | Network::Host => None,
             },
             fuse: descriptors.next(),
-            usr: descriptors.next(),
-            fuse_roots: descriptors.collect(),
-            own_usr: false,
+            fuse_root: descriptors.next(),
             shares_memory: true,
             binds: Vec::new(),
             options: SandboxOptions::default(),
@@ -155,20 +150,6 @@ impl Prepared {
         Ok(DescriptorStore::new(self.keeper.socket.try_clone()?))
     }
 
-    /// Gives `/usr` a file system of its own, which `serve` serves from now on; the FUSE root must have such a
-    /// directory when it is looked into. Nothing happens where the root is a bound folder.
-    pub fn serve_usr(&mut self, serve: impl FnOnce(OwnedFd)) {
-        if let Some(device) = self.usr.take() {
-            serve(device);
-            self.own_usr = true;
-        }
-    }
-
-    /// Leaves `/usr` to the root after all; its own file system ends.
-    pub fn leave_usr(&mut self) {
-        self.own_usr = false;
-    }
-
     /// No other node is to see its `/dev/shm`: that is in memory then, and not the root's.
     pub fn keep_memory(&mut self) {
         self.shares_memory = false;
@@ -216,7 +197,7 @@ impl Prepared {
             serve(fuse);
         }
         let paths = paths.into_iter().map(Bytes::from).collect();
-        let look = ToPrepared::Look { paths, own_usr: self.own_usr };
+        let look = ToPrepared::Look { paths };
         frame::send(self.launcher.as_fd(), &look, &[]).map_err(lost)
     }
 
@@ -238,7 +219,6 @@ impl Prepared {
             hostname: wanted.hostname.clone(),
             clocks: wanted.clocks,
             first_pid: wanted.first_pid,
-            own_usr: self.own_usr,
             shares_memory: self.shares_memory,
             binds: std::mem::take(&mut self.binds),
         };
@@ -291,7 +271,7 @@ impl Prepared {
             launcher,
             init_pidfd: self.init_pidfd,
             multiplexer: self.multiplexer,
-            mounts: Mutex::new(self.fuse_roots.into_iter().chain([self.mounts]).collect()),
+            mounts: Mutex::new(self.fuse_root.into_iter().chain([self.mounts]).collect()),
             attach,
             network: self.network,
             init: self.init,
@@ -299,7 +279,6 @@ impl Prepared {
             launcher_pid: self.launcher_pid,
             warnings: self.warnings,
             cgroups: self.cgroups,
-            has_own_usr: self.own_usr,
             keeper: Mutex::new(self.keeper),
         })
     }

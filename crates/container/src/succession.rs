@@ -157,7 +157,6 @@ impl Orphan {
             network.forget_answers().map_err(lost)?;
         }
         Ok(Container {
-            has_own_usr: true,
             listener: self.listener.into(),
             launcher,
             init_pidfd: self.init_pidfd,

@@ -68,7 +68,7 @@ pub struct Description {
     pub(crate) single: (u32, u32),
     /// Rootless nodes map their subordinate ids.
     pub(crate) subordinate_ids: bool,
-    /// Makes nodes of earlier releases mount `/usr` separately, where locks and mappings are not coherent.
+    /// Always false, and never read. It keeps the layout that hosts of other releases decode.
     pub(crate) own_usr: bool,
     /// Nanoseconds by which its clocks lead those of the home's daemon, after a restore.
     pub(crate) clock_lead: Clocks,

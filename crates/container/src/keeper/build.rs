@@ -62,8 +62,8 @@ const MOUNT_POINTS: [&CStr; 5] = [c"/tmp", c"/mnt", c"/var", c"/usr", c"/proc"];
 #[derive(Debug, Serialize, Deserialize)]
 enum FromLauncher {
     /// All is prepared; with the listener, the multiplexer of the container's terminals, its mounts, the handles
-    /// of its network, if it has one of a DC, and, with a FUSE root, that and what may become its `/usr`, whose minor
-    /// numbers are given, and the devices of both.
+    /// of its network, if it has one of a DC, and, with a FUSE root, that root, whose minor number is given, and
+    /// its device.
     Done { init: u32, minors: Vec<u32>, warnings: Vec<String> },
     /// A step failed.
     Failed { step: String, errno: i32 },
@@ -250,8 +250,8 @@ impl Context<'_> {
             file.step("open /dev/fuse (see dvs doctor)")
         };
         let devices = match spec.root {
-            // They must be opened inside the user namespace, by ids that may.
-            RootSpec::Fuse { .. } => vec![fuse()?, fuse()?],
+            // It must be opened inside the user namespace, by ids that may.
+            RootSpec::Fuse { .. } => vec![fuse()?],
             RootSpec::Bind { .. } => Vec::new(),
         };
         // Only where programs are placed are there any on other nodes.
@@ -294,7 +294,7 @@ impl Context<'_> {
                 let root = File::options().read(true).custom_flags(libc::O_PATH).open(&place);
                 Some((minor_of(&table, &place)?, root.ok()?))
             };
-            [root::ROOT, root::USR].into_iter().filter_map(of).unzip()
+            of(root::ROOT).into_iter().unzip()
         };
         if spec.network != Network::Host {
             namespace::loopback_up().step("bring the loopback device up")?;
@@ -454,16 +454,14 @@ fn be_init(
 /// `is_fuse`: the root is, and is served from the first message on.
 fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<Order> {
     let (mut options, mut host_mounts) = (SandboxOptions::default(), Vec::new());
-    let (mut has_own_usr, mut reserves_init) = (false, false);
+    let mut reserves_init = false;
     loop {
         let (message, mut descriptors) = frame::receive::<ToPrepared>(requests.as_fd()).ok()?;
         if std::mem::take(&mut is_fuse) {
             root::take_second_root(root::ROOT);
         }
         match message {
-            ToPrepared::Look { paths, own_usr } => {
-                // What fails here fails again at the end, and is told then.
-                has_own_usr |= own_usr && root::place_usr().is_ok();
+            ToPrepared::Look { paths } => {
                 let wanted = |patience| {
                     descriptor::wait_readable(requests.as_fd(), Some(patience)) != Ok(false)
                 };
@@ -473,7 +471,7 @@ fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<Order> {
             ToPrepared::HostMount(path) => host_mounts.push((path, descriptors.pop()?)),
             ToPrepared::ReserveInit => reserves_init = true,
             ToPrepared::Finish(wanted) => {
-                return Some(Order { wanted, options, host_mounts, has_own_usr, reserves_init });
+                return Some(Order { wanted, options, host_mounts, reserves_init });
             }
         }
     }

@@ -47,8 +47,6 @@ pub(super) struct Order {
     pub(super) wanted: Finish,
     pub(super) options: SandboxOptions,
     pub(super) host_mounts: Vec<(Bytes, OwnedFd)>,
-    /// `/usr` has its file system already.
-    pub(super) has_own_usr: bool,
     /// Pid 1 is kept for a launch.
     pub(super) reserves_init: bool,
 }
@@ -58,7 +56,7 @@ impl Unfinished {
     pub(super) fn finish(
         &mut self,
         alone: SingleThreaded,
-        Order { wanted, options, host_mounts, has_own_usr, reserves_init }: Order,
+        Order { wanted, options, host_mounts, reserves_init }: Order,
     ) -> Result<Vec<String>, BuildError> {
         let mut warnings = Vec::new();
         self.reserves_init = reserves_init;
@@ -75,12 +73,7 @@ impl Unfinished {
             }
         }
         namespace::set_host_name(wanted.hostname.as_bytes()).step("set the host name")?;
-        let own_usr = (wanted.own_usr, has_own_usr);
-        warnings.extend(root::assemble(
-            self.from_tree && wanted.shares_memory,
-            own_usr,
-            &wanted.binds,
-        )?);
+        warnings.extend(root::assemble(self.from_tree && wanted.shares_memory, &wanted.binds)?);
         match options.shm_size {
             Some(_) if self.from_tree && wanted.shares_memory => warnings.push(
                 "--shm-size sets no limit on several nodes, where /dev/shm is part of the shared file tree; use --nodes 1".into(),

@@ -199,8 +199,7 @@ pub(crate) struct Prepared {
     pub(crate) launcher_socket: OwnedFd,
     /// Leads to the launcher, too: by it it is given the socket of another daemon.
     pub(crate) door: OwnedFd,
-    /// `/dev/fuse` of the root and of what may become its `/usr`. Not kept: with its last descriptor a file
-    /// system must end.
+    /// `/dev/fuse` of the root. Not kept: with its last descriptor a file system must end.
     pub(crate) fuse: Vec<OwnedFd>,
     pub(crate) warnings: Vec<String>,
 }

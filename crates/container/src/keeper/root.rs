@@ -23,8 +23,6 @@ use std::path::Path;
 
 /// Name of the root on the stage.
 pub(super) const ROOT: &str = "root";
-/// Name on the stage, and in the root, of what may get a file system of its own.
-pub(super) const USR: &str = "usr";
 /// Devices taken from the host.
 const DEVICES: [&CStr; 6] = [c"null", c"zero", c"full", c"random", c"urandom", c"tty"];
 /// Links in `/dev`.
@@ -76,12 +74,12 @@ pub(super) fn set_stage(place: &CStr, root: &RootSpec, devices: &[File]) -> Resu
     mount::mount(c"tmpfs", c"tmpfs", place, PLAIN, c"mode=700,size=64k").step("mount the stage")?;
     std::env::set_current_dir(Path::new(std::ffi::OsStr::from_bytes(place.to_bytes())))
         .step("enter the stage")?;
-    for folder in [ROOT, USR, "proc", "dev", "sys"] {
+    for folder in [ROOT, "proc", "dev", "sys"] {
         std::fs::create_dir(folder).step("make a folder on the stage")?;
     }
     match (root, bound) {
         (RootSpec::Fuse { max_read }, _) => {
-            for (device, place) in devices.iter().zip([c"root", c"usr"]) {
+            if let Some(device) = devices.first() {
                 let mut options = format!(
                     "fd={},rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other",
                     device.as_raw_fd()
@@ -90,7 +88,7 @@ pub(super) fn set_stage(place: &CStr, root: &RootSpec, devices: &[File]) -> Resu
                     options.push_str(&format!(",max_read={size}"));
                 }
                 let options = CString::new(options).unwrap_or_default();
-                mount::mount(c"fuse", c"dvs", place, 0, &options).step("mount the root")?;
+                mount::mount(c"fuse", c"dvs", c"root", 0, &options).step("mount the root")?;
             }
             Ok(())
         }
@@ -185,30 +183,10 @@ pub(super) fn take_second_root(place: &str) {
     }
 }
 
-/// While the root is on the stage: mounts what `/usr` is to have as a file system of its own. The root must have
-/// that directory.
-pub(super) fn place_usr() -> Result<(), BuildError> {
-    take_second_root(USR);
-    mount::relocate(c"usr", c"root/usr").step("mount /usr")
-}
-
 /// Moves everything from the stage into the root and makes it the root of all processes of the
 /// container; [`drop_stage`] must follow. `from_tree`: `/dev/shm` is the root's own. (A bound folder
-/// may be the host's, with its `/dev/shm`.) `own_usr`: whether `/usr` is to have a file system of its own, and
-/// whether it has. Answers a warning.
-pub(super) fn assemble(
-    from_tree: bool,
-    own_usr: (bool, bool),
-    binds: &[Bind],
-) -> Result<Option<String>, BuildError> {
-    match own_usr {
-        (true, false) => place_usr()?,
-        (false, true) => {
-            let flags = libc::MNT_DETACH | libc::UMOUNT_NOFOLLOW;
-            mount::unmount(c"root/usr", flags).step("uncover /usr")?;
-        }
-        _ => {}
-    }
+/// may be the host's, with its `/dev/shm`.) Answers a warning.
+pub(super) fn assemble(from_tree: bool, binds: &[Bind]) -> Result<Option<String>, BuildError> {
     // The first look into the file system.
     std::env::set_current_dir(ROOT).step("enter the root")?;
     let warning = super::binds::make(binds)?;

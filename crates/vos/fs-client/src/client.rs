@@ -178,8 +178,6 @@ pub struct Client {
     /// How many changes its kernel waits for.
     pub(crate) changing: AtomicUsize,
     invalidators: RwLock<Vec<(u64, Arc<dyn Invalidator>)>>,
-    /// Where the second mount of this client is, if it has one.
-    pub(crate) part: OnceLock<&'static str>,
     queue: Arc<Queue>,
     /// For recalls that may have to wait.
     waiters: Pool,
@@ -233,7 +231,6 @@ impl Client {
             announced: Announced::default(),
             changing: AtomicUsize::new(0),
             invalidators: RwLock::default(),
-            part: OnceLock::new(),
             queue: Arc::default(),
             waiters: Pool::new(crate::WAITERS),
             gone: AtomicBool::new(false),
@@ -300,24 +297,13 @@ impl Client {
     /// Whether a kernel that this client serves has an object in its memory.
     #[must_use]
     pub fn is_known(&self, inode: InodeId) -> bool {
-        !self.others_with(None, inode).is_empty()
+        self.invalidators.read().unwrap().iter().any(|(_, it)| it.knows(inode))
     }
 
     /// Whether such a kernel waits for a change just now, and so may have directories locked.
     #[must_use]
     pub fn is_changing(&self) -> bool {
         self.changing.load(Ordering::Relaxed) > 0
-    }
-
-    /// Who else keeps something of an object beside the one with this number.
-    pub(crate) fn others_with(
-        &self,
-        number: Option<u64>,
-        inode: InodeId,
-    ) -> Vec<Arc<dyn Invalidator>> {
-        let all = self.invalidators.read().unwrap();
-        let others = all.iter().filter(|(other, it)| Some(*other) != number && it.knows(inode));
-        others.map(|(_, invalidator)| Arc::clone(invalidator)).collect()
     }
 
     /// Who keeps things under this number.

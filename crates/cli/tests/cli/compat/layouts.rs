@@ -208,7 +208,7 @@ fn layouts_only_gain_variants() {
 fn protocol_versions_are_frozen() {
     assert_eq!(dvs_runtime::messages::protocol_versions(), [26, 4, 11, 18, 10, 11]);
     assert_eq!(dvs_api::protocol::PROTOCOL, 12);
-    assert_eq!(dvs_container::messages::VERSION, 4);
+    assert_eq!(dvs_container::messages::VERSION, 5);
 }
 
 #[test]

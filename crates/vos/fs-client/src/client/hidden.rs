@@ -54,17 +54,10 @@ impl Client {
         writers: bool,
         open: impl Fn(&[u8]) -> Result<T, i32>,
     ) -> Result<T, i32> {
-        // Only the mount that has shown it has its pipe.
-        let mut opened = Err(libc::ENOENT);
-        for folder in std::iter::once("/").chain(self.part.get().copied()) {
-            let name = self.fifos.lock().unwrap().add(fifo, writers, rand::random());
-            let name = name.ok_or(libc::ENFILE)?;
-            opened = open(&[folder.as_bytes(), name.as_slice()].concat());
-            self.take_fifo(&name);
-            if !matches!(opened, Err(libc::ENOENT)) {
-                break;
-            }
-        }
+        let name = self.fifos.lock().unwrap().add(fifo, writers, rand::random());
+        let name = name.ok_or(libc::ENFILE)?;
+        let opened = open(&[b"/", name.as_slice()].concat());
+        self.take_fifo(&name);
         opened
     }
 

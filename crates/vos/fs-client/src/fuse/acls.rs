@@ -77,7 +77,6 @@ impl Session {
             (_, None) => Ask::RemoveXattr { inode, name },
         };
         self.client.perform(convert::credentials(h), operation)?;
-        self.changed(inode);
         Ok(Answer::Body)
     }
 }

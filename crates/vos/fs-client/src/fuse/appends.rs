@@ -1,14 +1,9 @@
-//! Decides whether a write appends, and keeps an append whole where the kernel splits it.
+//! Decides whether a write appends.
 
 use super::files::has;
 use super::serve::Session;
 use crate::write_call::{Transfer, WriteCall};
-use dvs_fs::messages::{InodeId, MAX_IO};
 use dvs_sys::fuse::Header;
-use dvs_sys::task;
-
-/// The smallest page of any kernel.
-const PAGE: u64 = 4096;
 
 /// Where a write goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,14 +14,6 @@ pub(super) enum Target {
     End,
     /// To the end, because of `RWF_APPEND`. The file's offset follows unless the call names an offset.
     EndOnce { has_offset: bool },
-}
-
-/// The part of an append that the server has already and that the kernel has yet to send.
-#[derive(Debug, Clone)]
-pub(super) struct Remainder {
-    thread: u32,
-    offset: u64,
-    bytes: Vec<u8>,
 }
 
 impl Session {
@@ -52,7 +39,7 @@ impl Session {
             || announced.includes_all()
                 && (appends
                     || self.node(h.node, |node| node.attached || node.tail.may_be_end(offset))?);
-        let is_cached = self.unopened.is_some() || self.writes_through_pages(flags);
+        let is_cached = self.writes_through_pages(flags);
         if !(may_have_flags || appends && is_direct && is_cached) {
             return Ok(as_opened);
         }
@@ -73,66 +60,6 @@ impl Session {
             _ if self.alone => Ok(Target::Offset),
             _ => Err(libc::EOPNOTSUPP),
         }
-    }
-
-    /// All bytes of an append that starts with `piece`, if the kernel has split it. It does so at the end of a page that
-    /// it has not read, and another node could append in between.
-    ///
-    /// # Errors
-    /// `EOPNOTSUPP`: the piece is one of a batch.
-    pub(super) fn whole_append(
-        &self,
-        h: &Header,
-        inode: InodeId,
-        (offset, piece): (u64, &[u8]),
-    ) -> Result<Option<Vec<u8>>, i32> {
-        let ends_page = offset.wrapping_add(piece.len() as u64).is_multiple_of(PAGE);
-        if self.alone || self.unopened.is_none() || !ends_page {
-            return Ok(None);
-        }
-        let call = self.hooks.write_call(h.pid).unwrap_or(WriteCall::Other);
-        let transfer = match call.transfers() {
-            [] => return Ok(None),
-            [transfer] => transfer,
-            _ => return Err(libc::EOPNOTSUPP),
-        };
-        // A buffer in a mapping of this file could need the page that the writer has locked.
-        if !(piece.len() as u64 + 1..=MAX_IO as u64).contains(&transfer.length())
-            || task::mapped_files(h.pid).any(|file| file.inode == inode.number)
-        {
-            return Ok(None);
-        }
-        let mut whole = Vec::new();
-        for &(address, length) in &transfer.buffers {
-            let start = whole.len();
-            whole.resize(start + length as usize, 0);
-            if task::read_memory(h.pid, address, &mut whole[start..]).is_err() {
-                return Ok(None);
-            }
-        }
-        Ok(whole.starts_with(piece).then_some(whole))
-    }
-
-    /// The server has these bytes, which the kernel will send next, at this offset.
-    pub(super) fn expect_remainder(&self, h: &Header, offset: u64, bytes: &[u8]) {
-        let remainder = Remainder { thread: h.pid, offset, bytes: bytes.to_vec() };
-        let _ = self.node(h.node, |node| {
-            node.remainder = (!bytes.is_empty()).then(|| Box::new(remainder));
-        });
-    }
-
-    /// How many bytes of this piece the server has already. `None`: it is a new write.
-    pub(super) fn take_remainder(&self, h: &Header, offset: u64, piece: &[u8]) -> Option<u32> {
-        self.unopened.as_ref()?;
-        let remainder = self.node(h.node, |node| node.remainder.take()).ok()??;
-        let (known, rest) = remainder.bytes.split_at(piece.len().min(remainder.bytes.len()));
-        if (remainder.thread, remainder.offset) != (h.pid, offset) || !piece.starts_with(known) {
-            return None;
-        }
-        self.expect_remainder(h, offset + known.len() as u64, rest);
-        // The kernel's pages have the bytes at its own idea of the end.
-        self.drop_pages(self.inode(h.node).ok()?, || ());
-        u32::try_from(known.len()).ok()
     }
 }
 

@@ -95,8 +95,6 @@ impl Session {
             body.attr_out(Duration::ZERO, &convert::attr(&file.description.attributes()?));
             return Ok(Answer::Body);
         };
-        // Where the kernel opens files by itself it has no number of ours.
-        let handle = handle.filter(|_| self.unopened.is_none());
         let handle = match (handle, &attached) {
             (Some(_), Some(file)) => Some(self.side_handle(h, inode, file)?),
             (Some(handle), None) => Some(Handle(handle)),
@@ -111,7 +109,6 @@ impl Session {
         let operation = Ask::SetAttributes { inode, handle, changes: convert::changes(given) };
         let answer = self.client.perform(convert::credentials(h), operation)?;
         let Outcome::Attributes(attributes, _) = answer.outcome else { return Err(libc::EIO) };
-        self.changed(inode);
         // The kernel of the description's node sets the offset of an append by the size that it saw last.
         if let Some(file) = attached.filter(|_| convert::changes(given).size.is_some()) {
             file.description.learn_size();
@@ -158,7 +155,7 @@ impl Session {
             self.fetch_ahead(h, (h.node, inode));
         }
         let access = has(flags, libc::O_TRUNC).then(|| self.bypass_pages(h.node, inode));
-        let (handle, content) = if self.lasting.is_none() && self.unopened.is_none() {
+        let (handle, content) = if self.lasting.is_none() {
             self.client.open_to_park(credentials, inode, flags)?
         } else {
             self.client.open(credentials, inode, flags)?
@@ -343,10 +340,6 @@ impl Session {
         flags: u32,
         body: &mut Body,
     ) -> Served {
-        // That mount has no handles, which keep a file without a name alive.
-        if self.unopened.is_some() {
-            return Err(libc::EXDEV);
-        }
         let (credentials, flags) =
             (convert::credentials(h), flags & !libc::O_TMPFILE.cast_unsigned());
         let attributes = self.client.attributes(credentials, inode)?.0;
@@ -373,9 +366,6 @@ impl Session {
     ) -> Served {
         let mut made = self.made(entry, place, until)?;
         made.name_valid = name_valid;
-        if let (Some(_), Some(attributes)) = (&self.unopened, &entry.attributes) {
-            return self.made_unopened(&made, (attributes.inode, handle), body);
-        }
         let inode = entry.attributes.ok_or(libc::EIO)?.inode;
         // `O_TMPFILE` includes `O_DIRECTORY`, with which a successor could not open the file.
         self.note_open(handle.0, inode, flags & !libc::O_DIRECTORY.cast_unsigned());
@@ -460,8 +450,7 @@ impl Session {
         }
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, arguments.handle)?;
-        let used = self.used(h, (h.node, inode), handle.0, false)?;
-        let (handle, offset) = (used.handle, arguments.offset);
+        let offset = arguments.offset;
         let operation = Ask::Read { inode, handle, offset, length };
         if arguments.direct {
             let _access = self.bypass_pages(h.node, inode);
@@ -591,9 +580,8 @@ impl Session {
             return self.sync_attached(h, &file, data_only).map(|()| Answer::Body);
         }
         let inode = self.inode(h.node)?;
-        let used = self.used(h, (h.node, inode), handle, false)?;
         let _access = self.bypass_pages(h.node, inode);
-        self.done(h, Ask::Fsync { inode, handle: used.handle, data_only })
+        self.done(h, Ask::Fsync { inode, handle: Handle(handle), data_only })
     }
 
     pub(super) fn allocate(
@@ -605,9 +593,8 @@ impl Session {
     ) -> Served {
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, handle)?;
-        let used = self.used(h, (h.node, inode), handle.0, true)?;
         let _access = self.bypass_pages(h.node, inode);
-        let done = self.done(h, Ask::Allocate { inode, handle: used.handle, offset, length, mode });
+        let done = self.done(h, Ask::Allocate { inode, handle, offset, length, mode });
         self.may_have_lost_set_id(h.node, inode);
         let extends = done.is_ok() && !has(mode, libc::FALLOC_FL_KEEP_SIZE);
         self.node(h.node, |node| {
@@ -633,9 +620,8 @@ impl Session {
         }
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, handle)?;
-        let used = self.used(h, (h.node, inode), handle.0, false)?;
         self.flush_stores(inode);
-        let operation = Ask::Seek { inode, handle: used.handle, offset, whence };
+        let operation = Ask::Seek { inode, handle, offset, whence };
         match self.client.perform(convert::credentials(h), operation)?.outcome {
             Outcome::Offset(offset) => {
                 body.u64(offset);
@@ -657,25 +643,21 @@ impl Session {
         if self.attached.get(from).is_some_and(|file| file.is_unseekable()) {
             return Err(libc::EINVAL);
         }
-        // Without `OPEN` requests it is not known whether the target has `O_SYNC`.
-        if attached::is_attached(from) || attached::is_attached(to) || self.unopened.is_some() {
+        if attached::is_attached(from) || attached::is_attached(to) {
             // The kernel copies by itself then.
             return Err(libc::EXDEV);
         }
         self.refuse_lent(h.node, (from, from_offset))?;
         self.refuse_lent(to_node, (to, to_offset))?;
         let (from_inode, to_inode) = (self.inode(h.node)?, self.inode(to_node)?);
-        let from = self.used(h, (h.node, from_inode), from, false)?;
-        let to = self.used(h, (to_node, to_inode), to, true)?;
         let _access = [self.bypass_pages(h.node, from_inode), self.bypass_pages(to_node, to_inode)];
         let operation = Ask::CopyRange {
-            from: (from_inode, from.handle, from_offset),
-            to: (to_inode, to.handle, to_offset),
+            from: (from_inode, Handle(from), from_offset),
+            to: (to_inode, Handle(to), to_offset),
             length: length.min(MAX_COPY),
         };
         match self.client.perform(convert::credentials(h), operation)?.outcome {
             Outcome::Written { length, .. } => {
-                self.changed(to_inode);
                 self.may_have_lost_set_id(to_node, to_inode);
                 self.node(to_node, |node| node.tail.forget())?;
                 body.size(length);

@@ -98,8 +98,7 @@ impl Invalidator for Kernel {
     }
 
     fn settle_releases(&self) {
-        // A kernel that opens files by itself tells of no closing.
-        if let Some(session) = self.session.upgrade().filter(|it| it.unopened.is_none()) {
+        if let Some(session) = self.session.upgrade() {
             session.releases.settle(&self.device);
         }
     }

@@ -44,15 +44,13 @@ mod synchronous;
 mod tail;
 mod timestamps;
 mod turns;
-mod unopened;
 mod writing;
 
 use crate::client::Client;
 use crate::hooks::Hooks;
-use dvs_fs::messages::InodeId;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub use interrupts::MAX_EARLY;
 pub use lasting::{Estate, KeepSeats, Lasting, MAX_SEATS};
@@ -126,74 +124,40 @@ impl Mount {
         let readers = readers::Readers::start(Arc::new(session), fd.into(), options.readers)?;
         Ok(MountHandle::new(readers))
     }
-
-    /// As [`Mount::serve`], for a second mount that shows a directory of the same tree at `path` of the first
-    /// one, which ends with `/`. Its kernel opens files without a question (see `unopened`), so it is for what
-    /// is mostly read, and for files that change only through the server. The client has a reference to the
-    /// directory.
-    ///
-    /// # Errors
-    /// No thread could be started.
-    pub fn serve_part(
-        fd: OwnedFd,
-        client: Arc<Client>,
-        hooks: Arc<dyn Hooks>,
-        options: MountOptions,
-        (directory, path): (InodeId, &'static str),
-    ) -> Result<MountHandle, ServeError> {
-        let _ = client.part.set(path);
-        let nodes = nodes::Nodes::below(directory, nodes::Place::Usr);
-        let mut session = serve::Session::new(client, hooks, options.alone, None, nodes);
-        session.unopened = Some(unopened::Unopened::default());
-        let readers = readers::Readers::start(Arc::new(session), fd.into(), options.readers)?;
-        Ok(MountHandle::new(readers))
-    }
 }
 
-/// One or more mounts that are being served. Dropping it changes nothing.
+/// A mount that is being served. Dropping it changes nothing.
 pub struct MountHandle {
-    all: Vec<Arc<readers::Readers>>,
+    readers: Arc<readers::Readers>,
 }
 
 impl MountHandle {
     fn new(readers: Arc<readers::Readers>) -> MountHandle {
-        MountHandle { all: vec![readers] }
-    }
-
-    /// Both as one.
-    #[must_use]
-    pub fn with(mut self, other: MountHandle) -> MountHandle {
-        self.all.extend(other.all);
-        self
+        MountHandle { readers }
     }
 
     /// Whether INIT was answered: the tree can be used.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.all.iter().all(|readers| readers.is_ready())
+        self.readers.is_ready()
     }
 
     /// Whether the mount is gone and no thread reads the device any more.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.all.iter().all(|readers| readers.threads() == 0)
+        self.readers.threads() == 0
     }
 
     /// Waits until that is so. False: it still is not after `timeout`.
     #[must_use]
     pub fn wait(&self, timeout: Duration) -> bool {
-        let end = Instant::now() + timeout;
-        let left = || end.saturating_duration_since(Instant::now());
-        self.all.iter().all(|readers| readers.wait(left()))
+        self.readers.wait(timeout)
     }
 
     /// Threads now: those that read the device, and those that wait for locks and attached files.
     #[must_use]
     pub fn threads(&self) -> usize {
-        let threads = |readers: &Arc<readers::Readers>| {
-            readers.threads() + readers.session().waiters.threads()
-        };
-        self.all.iter().map(threads).sum()
+        self.readers.threads() + self.readers.session().waiters.threads()
     }
 }
 

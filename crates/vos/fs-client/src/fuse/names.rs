@@ -36,20 +36,19 @@ impl Session {
         if name.len() > MAX_NAME {
             return Err(libc::ENAMETOOLONG);
         }
-        let tree = self.unopened.is_none();
-        if tree && h.node == ROOT_ID && name.starts_with(crate::attach::NAME_PREFIX.as_bytes()) {
+        if h.node == ROOT_ID && name.starts_with(crate::attach::NAME_PREFIX.as_bytes()) {
             return self.lookup_attached(h, name, body);
         }
         if h.node == ROOT_ID && name.starts_with(crate::fifo::FIFO_PREFIX.as_bytes()) {
             return self.lookup_fifo(h, name, body);
         }
-        if tree && h.node == ROOT_ID && name.starts_with(crate::fifo::MEMORY_PREFIX.as_bytes()) {
+        if h.node == ROOT_ID && name.starts_with(crate::fifo::MEMORY_PREFIX.as_bytes()) {
             return self.lookup_by_number(h, name, Place::SharedMemory, body);
         }
-        if tree && h.node == ROOT_ID && name.starts_with(crate::fifo::DELETED_PREFIX.as_bytes()) {
+        if h.node == ROOT_ID && name.starts_with(crate::fifo::DELETED_PREFIX.as_bytes()) {
             return self.lookup_by_number(h, name, Place::Elsewhere, body);
         }
-        if tree && h.node == ROOT_ID && name.starts_with(crate::sockets::FOLDER_PREFIX.as_bytes()) {
+        if h.node == ROOT_ID && name.starts_with(crate::sockets::FOLDER_PREFIX.as_bytes()) {
             return self.lookup_socket_folder(name, body);
         }
         if let Some(room) = self.room(h.node) {

@@ -3,7 +3,6 @@
 //! An id is never used for another object, so the generation that the kernel wants beside it is always 0.
 //! In a mount that outlives this process the id of an object is its number in the tree.
 
-use super::appends::Remainder;
 use super::borrowing::Lent;
 use super::bypass::{Paged, Refills};
 use super::dentries::Dentries;
@@ -97,8 +96,6 @@ pub(super) struct Node {
     pub(super) pieces: Pieces,
     /// The offset that was lent last.
     pub(super) lent: Option<Lent>,
-    /// What is still to come of the append under way.
-    pub(super) remainder: Option<Box<Remainder>>,
 }
 
 /// The table.
@@ -118,15 +115,10 @@ pub(super) struct Nodes {
 impl Nodes {
     /// With the tree's root alone.
     pub(super) fn new() -> Nodes {
-        Nodes::below(ROOT, Place::Root)
-    }
-
-    /// Of a mount whose root is this directory, with it alone.
-    pub(super) fn below(directory: InodeId, place: Place) -> Nodes {
-        let root = Node::new(Some(directory), place);
+        let root = Node::new(Some(ROOT), Place::Root);
         Nodes {
             by_id: FxHashMap::from_iter([(ROOT_ID, root)]),
-            by_inode: FxHashMap::from_iter([(directory, ROOT_ID)]),
+            by_inode: FxHashMap::from_iter([(ROOT, ROOT_ID)]),
             attached: FxHashMap::default(),
             writers: FxHashMap::default(),
             dentries: Dentries::default(),
@@ -342,7 +334,6 @@ impl Node {
             tail: Tail::default(),
             pieces: Pieces::default(),
             lent: None,
-            remainder: None,
             locked: false,
             was_ever_flocked: false,
             had_set_id: false,

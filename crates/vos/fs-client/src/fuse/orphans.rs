@@ -14,7 +14,6 @@ impl Session {
     /// Takes each name of these orphans from the kernel.
     pub(super) fn let_go(&self, device: &Device, orphans: &[InodeId]) {
         let Ok(root) = self.inode(ROOT_ID) else { return };
-        let mount = self.client.part.get().filter(|_| self.unopened.is_some()).unwrap_or(&"/");
         for orphan in orphans {
             if let Some(node) = self.nodes.lock().unwrap().of(*orphan) {
                 node.is_orphan = true;
@@ -27,7 +26,7 @@ impl Session {
             }
             let paths = self.nodes.lock().unwrap().dentries.paths(root, *orphan);
             for path in paths {
-                self.hooks.look_up(&[mount.as_bytes(), &path].concat());
+                self.hooks.look_up(&[b"/".as_slice(), &path].concat());
             }
         }
     }

@@ -16,7 +16,6 @@ impl Session {
         directory == ROOT_ID
             && name == NAME
             && (!self.alone || self.hooks.corrects_proc())
-            && self.unopened.is_none()
             && features::whole_view()
     }
 

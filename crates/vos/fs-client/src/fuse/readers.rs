@@ -247,10 +247,6 @@ impl Readers {
                 // The kernel keeps them itself: nobody else can ask for one.
                 flags &= !(init::POSIX_LOCKS | init::FLOCK_LOCKS);
             }
-            if self.session.unopened.is_some() {
-                // Without a word about closings nobody else can keep locks, and none about openings can truncate.
-                flags &= !(init::POSIX_LOCKS | init::FLOCK_LOCKS | init::ATOMIC_O_TRUNC);
-            }
             let max_readahead = max_readahead.max(u32::try_from(MAX_IO).unwrap_or(u32::MAX));
             let max_write = if self.session.lasting.is_some() { MAX_WRITE } else { MAX_IO };
             body.init(&Init {

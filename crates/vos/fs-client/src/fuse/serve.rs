@@ -16,7 +16,6 @@ use super::reused_owners::ReusedOwners;
 use super::second_root;
 use super::synchronous::Synchronous;
 use super::timestamps::Scans;
-use super::unopened::Unopened;
 use crate::cache::{Mark, Until};
 use crate::client::Client;
 use crate::hooks::Hooks;
@@ -99,8 +98,6 @@ pub(super) struct Session {
     pub(super) scans: Mutex<Scans>,
     /// It outlives this process.
     pub(super) lasting: Option<Lasting>,
-    /// The server's open files, where the kernel opens files without telling.
-    pub(super) unopened: Option<Unopened>,
     /// The node of the folder with hidden names of sockets; 0: nobody has looked for it.
     pub(super) socket_folder: AtomicU64,
     agreed: OnceLock<u64>,
@@ -140,7 +137,6 @@ impl Session {
             declared_mapped: Mutex::default(),
             scans: Mutex::default(),
             lasting,
-            unopened: None,
             socket_folder: AtomicU64::new(0),
             agreed: OnceLock::new(),
             keeps: OnceLock::new(),
@@ -149,9 +145,6 @@ impl Session {
 
     /// The mount can be used.
     pub(super) fn begin(&self, kernel: Arc<dyn Invalidator>) {
-        if let Some(files) = &self.unopened {
-            let _ = files.kernel.set(Arc::clone(&kernel));
-        }
         let _ = self.keeps.set(self.client.add_invalidator(kernel));
     }
 
@@ -159,9 +152,7 @@ impl Session {
     pub(super) fn agree(&self, flags: u64) {
         self.note_agreed(flags);
         let _ = self.agreed.set(flags);
-        if self.unopened.is_none() {
-            self.client.forward_locks(self.forwards_locks());
-        }
+        self.client.forward_locks(self.forwards_locks());
     }
 
     /// Whether the kernel passes locks on, rather than keeping them itself.
@@ -187,18 +178,7 @@ impl Session {
 
     /// Whether pages of mapped files are here under their token: see [`crate::mapped`].
     pub(super) fn has_tokens(&self) -> bool {
-        !self.alone && self.unopened.is_none()
-    }
-
-    /// A file was changed through this mount. One of an image can have another name, which this client's other
-    /// mount shows; the server recalls nothing from who makes a change.
-    pub(super) fn changed(&self, inode: InodeId) {
-        let others = self.client.others_with(self.keeps.get().copied(), inode);
-        if !others.is_empty() {
-            // Not here: see `drop_pages`.
-            let drop = move || others.iter().for_each(|other| other.content(inode));
-            let _ = self.waiters.run(drop);
-        }
+        !self.alone
     }
 
     /// The mount is over.
@@ -206,7 +186,6 @@ impl Session {
         if let Some(number) = self.keeps.get() {
             self.client.remove_invalidator(*number);
         }
-        self.unopened.iter().for_each(Unopened::end);
         self.interrupts.interrupt_all();
         self.attached.close_all();
         self.waiters.close();
@@ -350,7 +329,7 @@ impl Session {
         {
             self.count_released(device, request.header.node);
         }
-        let served = self.repeated(&request, body).or_else(|| self.leave_to_kernel(&request));
+        let served = self.repeated(&request, body);
         if let Some(served) = served.or_else(|| self.serve_at_once(device, &request, body)) {
             return served;
         }
@@ -548,7 +527,6 @@ impl Session {
             let mut table = self.nodes.lock().unwrap();
             let gone = nodes.iter().filter_map(|(id, count)| table.forget(*id, *count)).collect();
             for (id, _) in nodes.iter().filter(|(id, _)| table.get(*id).is_none()) {
-                self.unopened.iter().for_each(|files| files.forget(*id));
                 self.forget_passed(device, *id);
             }
             gone

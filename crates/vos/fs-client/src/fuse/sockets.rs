@@ -123,12 +123,7 @@ impl Session {
         let (session, header, name) = (Arc::clone(self), *h, name.to_vec());
         let later = self.later(device, h, libc::EAGAIN, move || {
             let made = session.make_node(&header, name, mode);
-            let whole_tree = session.unopened.is_none();
-            let file = match &made {
-                Ok((file, _)) if whole_tree => Ok(*file),
-                Ok(_) => Err(libc::EXDEV),
-                Err(errno) => Err(*errno),
-            };
+            let file = made.as_ref().map(|(file, _)| *file).map_err(|errno| *errno);
             session.hooks.socket_made(header.pid, file);
             let mut body = Body::new();
             body.entry(&made?.1);

@@ -41,7 +41,7 @@ impl Session {
         flags: u32,
     ) -> Result<(), i32> {
         // After a write through its page cache the kernel sends `FSYNC` itself.
-        let is_cached = self.unopened.is_some() || self.writes_through_pages(flags);
+        let is_cached = self.writes_through_pages(flags);
         if !has(flags, libc::O_DSYNC) || is_cached && !has(flags, libc::O_DIRECT) {
             return Ok(());
         }

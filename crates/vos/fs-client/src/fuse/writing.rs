@@ -73,10 +73,6 @@ impl Session {
         let inode = self.inode(h.node)?;
         let mut append = false;
         if !from_pages {
-            if let Some(length) = self.take_remainder(h, offset, data) {
-                body.size(length);
-                return Ok(Answer::Body);
-            }
             self.refuse_lent_splice(h, (handle, offset))?;
             append = appending.is_some()
                 || self.target(h, flags, (offset, data.len()))? != Target::Offset;
@@ -85,14 +81,11 @@ impl Session {
             // The file may be delegated through another descriptor.
             self.client.end_gathering_of(inode);
         }
-        let joined = if append { self.whole_append(h, inode, (offset, data))? } else { None };
-        let sent = joined.as_deref().unwrap_or(data);
-        let held = whole.filter(|_| joined.is_none() && data.len() >= MIN_HELD);
+        let held = whole.filter(|_| data.len() >= MIN_HELD);
         let held = held.and_then(|whole| SharedBytes::of(whole, data));
-        let mut shared = held.unwrap_or_else(|| sent.to_vec().into());
+        let mut shared = held.unwrap_or_else(|| data.to_vec().into());
         let handle = self.tree_handle(h, inode, handle)?;
-        let used = self.used(h, (h.node, inode), handle.0, true)?;
-        let bypasses = !from_pages && self.unopened.is_none() && !self.writes_through_pages(flags);
+        let bypasses = !from_pages && !self.writes_through_pages(flags);
         let fills_pages = !from_pages && self.writes_through_pages(flags) && self.has_tokens();
         let access = bypasses.then(|| self.bypass_pages(h.node, inode));
         let filled = (part(offset, data.len()), Fill::Store);
@@ -104,14 +97,7 @@ impl Session {
         } else {
             (bypasses || fills_pages).then(|| self.writes.bypass(h.node, offset, &shared))
         };
-        let operation = Ask::Write {
-            inode,
-            handle: used.handle,
-            offset,
-            append,
-            kill_privileges,
-            data: shared,
-        };
+        let operation = Ask::Write { inode, handle, offset, append, kill_privileges, data: shared };
         // Of a write-back the kernel looks at the error alone.
         let write = if from_pages { Client::write_whole } else { Client::perform };
         let write = || write(&self.client, convert::credentials(h), operation);
@@ -123,32 +109,18 @@ impl Session {
             self.client.keep_error(*errno);
         }
         match answer?.outcome {
-            Outcome::Written { length, size } if length as usize <= sent.len() => {
-                let synced = self.sync_write(h, (inode, used.handle), flags);
+            Outcome::Written { length, size } if length as usize <= data.len() => {
+                let synced = self.sync_write(h, (inode, handle), flags);
                 if let Some(file) = appending {
                     file.description.seek_shared(size.cast_signed(), libc::SEEK_SET)?;
                 }
-                self.changed(inode);
                 if kill_privileges {
                     self.may_have_lost_set_id(h.node, inode);
                 }
-                if append
-                    && (fills_pages || self.unopened.is_some())
-                    && size != offset.saturating_add(length.into())
-                {
+                if append && fills_pages && size != offset.saturating_add(length.into()) {
                     // Another node was faster: the kernel's page has it where it is not.
-                    if fills_pages {
-                        self.client.release_token(inode);
-                    } else {
-                        self.drop_pages(inode, || ());
-                    }
+                    self.client.release_token(inode);
                 }
-                if let Some(rest) =
-                    joined.as_ref().and_then(|it| it.get(data.len()..length as usize))
-                {
-                    self.expect_remainder(h, part(offset, data.len()).end, rest);
-                }
-                let length = length.min(data.len() as u32);
                 self.node(h.node, |node| node.tail.wrote(offset.saturating_add(length.into())))?;
                 let offset = if append { size.saturating_sub(length.into()) } else { offset };
                 let written = part(offset, length as usize);
@@ -157,11 +129,7 @@ impl Session {
                     && self.node(h.node, |node| node.pieces.add(self.client.now(), &written))?
                 {
                     // The kernel has the file locked until it is answered.
-                    self.client.ask_to_gather(
-                        convert::credentials(h),
-                        (inode, used.handle),
-                        offset,
-                    );
+                    self.client.ask_to_gather(convert::credentials(h), (inode, handle), offset);
                 }
                 let is_refilled = |node: &mut Node| node.refills.end_write(h.unique, &written);
                 let caches = if bypasses {

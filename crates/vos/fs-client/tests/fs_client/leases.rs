@@ -1,7 +1,7 @@
 //! Leased directories through the kernel: few questions, and nobody can tell.
 
 use crate::common::real::Real;
-use crate::common::{Node, in_child, mount_as};
+use crate::common::{Node, in_child, mount_client};
 use dvs_fs::messages::ClientId;
 use dvs_fs::tree::Life;
 use dvs_fs::tree::memory::MemoryTree;
@@ -21,7 +21,7 @@ fn two() -> (Arc<Real>, Node, Node) {
         let id = ClientId { node, incarnation: 1 };
         let client = Client::connect(Arc::clone(&server) as _, id, options).unwrap();
         server.join(&client);
-        let (path, handle) = mount_as(&client, node, Arc::new(NoHooks), None);
+        let (path, handle) = mount_client(&client, node, Arc::new(NoHooks));
         Node { path, client, handle, link: None }
     });
     (server, a, b)

@@ -1,6 +1,6 @@
 //! Two nodes on one server: what one has done, the other sees.
 
-use crate::common::{Pair, in_child, pairs, unopened_pair, until};
+use crate::common::{Pair, in_child, pairs};
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -13,7 +13,7 @@ fn no_timeouts(pair: &Pair) {
 #[test]
 fn what_one_writes_the_other_reads() {
     in_child("what_one_writes_the_other_reads", || {
-        for pair in pairs().into_iter().chain([unopened_pair()]) {
+        for pair in pairs() {
             let (a, b) = (&pair.a, &pair.b);
             fs::write(a.at("f"), "start").unwrap();
             let mut watch = b.start("watch", "f", &[]);
@@ -43,7 +43,7 @@ fn what_one_writes_the_other_reads() {
 #[test]
 fn sizes_modes_and_times_are_never_stale() {
     in_child("sizes_modes_and_times_are_never_stale", || {
-        for pair in pairs().into_iter().chain([unopened_pair()]) {
+        for pair in pairs() {
             let (a, b) = (&pair.a, &pair.b);
             fs::write(a.at("f"), "").unwrap();
             for round in 0..300u32 {
@@ -63,7 +63,7 @@ fn sizes_modes_and_times_are_never_stale() {
 #[test]
 fn a_file_in_the_making_is_seen_as_it_is() {
     in_child("a_file_in_the_making_is_seen_as_it_is", || {
-        for pair in pairs().into_iter().chain([unopened_pair()]) {
+        for pair in pairs() {
             let (a, b) = (&pair.a, &pair.b);
             for round in 0..100 {
                 let (from, to) = if round % 2 == 0 { (a, b) } else { (b, a) };
@@ -99,7 +99,7 @@ fn a_file_in_the_making_is_seen_as_it_is() {
 #[test]
 fn names_are_never_stale() {
     in_child("names_are_never_stale", || {
-        for pair in pairs().into_iter().chain([unopened_pair()]) {
+        for pair in pairs() {
             let (a, b) = (&pair.a, &pair.b);
             for directory in ["d", "e"] {
                 fs::create_dir(a.at(directory)).unwrap();
@@ -134,7 +134,7 @@ fn names_are_never_stale() {
 #[test]
 fn a_program_just_written_runs_on_the_other_node() {
     in_child("a_program_just_written_runs_on_the_other_node", || {
-        for pair in pairs().into_iter().chain([unopened_pair()]) {
+        for pair in pairs() {
             let (a, b) = (&pair.a, &pair.b);
             for round in 0..60 {
                 let (from, to) = if round % 2 == 0 { (a, b) } else { (b, a) };
@@ -190,30 +190,10 @@ fn appended_lines_of_two_nodes_stay_whole() {
     });
 }
 
-/// A kernel that writes through its pages sends what crosses the end of one in two parts, and has it where it took
-/// the end of the file to be until it is told.
-#[test]
-fn nothing_that_two_nodes_append_through_their_pages_is_lost() {
-    in_child("nothing_that_two_nodes_append_through_their_pages_is_lost", || {
-        let sorted = |mut bytes: Vec<u8>| {
-            bytes.sort_unstable();
-            bytes
-        };
-        let line = |at: usize| format!("writer-{} {}\n", at / LINES, at % LINES).into_bytes();
-        let all = sorted((0..4 * LINES).flat_map(line).collect());
-        let pair = unopened_pair();
-        append_on_both(&pair);
-        for node in [&pair.a, &pair.b] {
-            until("all bytes", || sorted(fs::read(node.at("log")).unwrap()) == all);
-        }
-        no_timeouts(&pair);
-    });
-}
-
 #[test]
 fn two_nodes_that_change_one_directory_do_not_wait_for_each_other() {
     in_child("two_nodes_that_change_one_directory_do_not_wait_for_each_other", || {
-        for pair in pairs().into_iter().chain([unopened_pair()]) {
+        for pair in pairs() {
             let (a, b) = (&pair.a, &pair.b);
             fs::create_dir(a.at("d")).unwrap();
             std::thread::scope(|scope| {
@@ -237,8 +217,8 @@ fn two_nodes_that_change_one_directory_do_not_wait_for_each_other() {
     });
 }
 
-/// Two writers on each of two nodes. `at_once`: each reads back what it has just written, and nothing older.
-fn write_one_file(pair: &Pair, at_once: bool) {
+/// Two writers on each of two nodes. Each reads back what it has just written, and nothing older.
+fn write_one_file(pair: &Pair) {
     use std::os::unix::fs::FileExt;
     let (a, b) = (&pair.a, &pair.b);
     fs::write(a.at("f"), vec![0; 8192]).unwrap();
@@ -253,7 +233,7 @@ fn write_one_file(pair: &Pair, at_once: bool) {
                     let mut bytes = [0; 4];
                     file.read_exact_at(&mut bytes, own).unwrap();
                     let found = u32::from_ne_bytes(bytes);
-                    assert!(found == round || !at_once && found < round, "{found}, {round}");
+                    assert_eq!(found, round);
                     assert_eq!(fs::read(node.at("f")).unwrap().len(), 8192);
                 }
             });
@@ -273,26 +253,15 @@ fn write_one_file(pair: &Pair, at_once: bool) {
 fn two_nodes_that_write_one_file_do_not_wait_for_each_other() {
     in_child("two_nodes_that_write_one_file_do_not_wait_for_each_other", || {
         for pair in pairs() {
-            write_one_file(&pair, true);
+            write_one_file(&pair);
         }
-        write_one_file(&unopened_pair(), false);
-    });
-}
-
-/// Where files are opened without a question, writes go through the kernel's pages. These can be dropped for the other
-/// node, and read anew, before a write to them is sent.
-#[test]
-#[ignore = "fails about once in a hundred runs: docs/reference/testing.md"]
-fn own_writes_are_read_back_where_files_are_opened_without_a_question() {
-    in_child("own_writes_are_read_back_where_files_are_opened_without_a_question", || {
-        write_one_file(&unopened_pair(), true);
     });
 }
 
 #[test]
 fn mapped_writes_reach_the_other_node() {
     in_child("mapped_writes_reach_the_other_node", || {
-        for pair in pairs().into_iter().chain([unopened_pair()]) {
+        for pair in pairs() {
             let (a, b) = (&pair.a, &pair.b);
             fs::write(a.at("m"), vec![b'.'; 10_000]).unwrap();
             for round in 0..20 {
@@ -311,7 +280,7 @@ fn mapped_writes_reach_the_other_node() {
 fn a_recall_waits_for_no_reader_that_waits() {
     in_child("a_recall_waits_for_no_reader_that_waits", || {
         // Everything at once, for the one thing that must not happen: a hang.
-        for pair in pairs().into_iter().chain([unopened_pair()]) {
+        for pair in pairs() {
             let (a, b) = (&pair.a, &pair.b);
             fs::create_dir(a.at("d")).unwrap();
             std::thread::scope(|scope| {

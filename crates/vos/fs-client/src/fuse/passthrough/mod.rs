@@ -127,8 +127,7 @@ impl Passthrough {
 impl Session {
     /// The flags of INIT, with passthrough if that is among the `offered` ones and of use.
     pub(super) fn with_passthrough(&self, flags: u64, offered: u64) -> u64 {
-        let is_of_use = self.unopened.is_none() && !self.client.is_remote();
-        if offered & init::PASSTHROUGH == 0 || !is_of_use || !fuse_passthrough() {
+        if offered & init::PASSTHROUGH == 0 || self.client.is_remote() || !fuse_passthrough() {
             return flags;
         }
         // A writer holds the host's lock of its file while it waits for a page, so openings that truncate could use up

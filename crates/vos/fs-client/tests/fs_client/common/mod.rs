@@ -251,41 +251,11 @@ pub fn pairs() -> Vec<Pair> {
     vec![first, second]
 }
 
-/// Two nodes whose kernels open files without a question.
-pub fn unopened_pair() -> Pair {
-    let tree = dvs_fs::tree::memory::MemoryTree::new(dvs_fs::tree::Life::Private);
-    let server = Real::new(Arc::new(tree));
-    let node = |number| {
-        let (client, link) = join(&server, number);
-        let part = Some((dvs_fs::messages::ROOT, "/"));
-        let (path, handle) = mount_as(&client, number, Arc::new(NoHooks), part);
-        Node { path, client, handle, link }
-    };
-    let (a, b) = (node(5), node(6));
-    let count = Arc::clone(&server);
-    Pair {
-        a,
-        b,
-        obeyed: Box::new(move || server.clients.fenced.load(Ordering::Relaxed) == 0),
-        locks: Box::new(move || count.locks.load(Ordering::Relaxed)),
-    }
-}
-
 /// Mounts a client at `/mnt/N`.
 pub fn mount_client(
     client: &Arc<Client>,
     number: u16,
     hooks: Arc<dyn Hooks>,
-) -> (PathBuf, MountHandle) {
-    mount_as(client, number, hooks, None)
-}
-
-/// The same, or as the mount of a part of the tree.
-pub fn mount_as(
-    client: &Arc<Client>,
-    number: u16,
-    hooks: Arc<dyn Hooks>,
-    part: Option<(dvs_fs::messages::InodeId, &'static str)>,
 ) -> (PathBuf, MountHandle) {
     let path = PathBuf::from(format!("/mnt/{number}"));
     std::fs::create_dir(&path).unwrap();
@@ -300,11 +270,7 @@ pub fn mount_as(
     let fd = std::os::fd::AsFd::as_fd(&device).try_clone_to_owned().unwrap();
     drop(device);
     let options = MountOptions { readers: 2, alone: false };
-    let handle = match part {
-        Some(part) => Mount::serve_part(fd, client, hooks, options, part),
-        None => Mount::serve(fd, client, hooks, options),
-    };
-    let handle = handle.unwrap();
+    let handle = Mount::serve(fd, client, hooks, options).unwrap();
     until("INIT", || handle.is_ready());
     (path, handle)
 }
