@@ -5,12 +5,7 @@
 
 use dvs_api::error::reason;
 use dvs_api::manage::{ContainerDetails, ContainerState, DetachedOptions, Health};
-use dvs_api::protocol::{
-    ContainerInfo, ContainerOptions, Failure, ImageOption, NetworkOption, ProgramOptions,
-    ShareOption,
-};
-use dvs_net::publish::Publish;
-use dvs_pm::placement::Policy;
+use dvs_api::protocol::{ContainerInfo, ContainerOptions, Failure, ProgramOptions};
 use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -19,10 +14,6 @@ use std::path::{Path, PathBuf};
 const FOLDER: &str = "kept";
 /// Version of the record's form.
 const VERSION: u16 = 4;
-/// The version before, whose options lack `publish_everywhere` and `trusted_network`.
-const WITH_FEWER_OPTIONS: u16 = 3;
-/// The one before that, which also lacks the last field.
-const WITHOUT_ENDING: u16 = 2;
 /// Most bytes of a record: arguments and environment (2 MiB) and room to spare.
 const MAX_RECORD: u64 = 4 << 20;
 
@@ -145,46 +136,21 @@ impl Record {
         std::fs::File::open(folder.join("record"))
             .and_then(|file| file.take(MAX_RECORD).read_to_end(&mut bytes))
             .map_err(|error| reason(&error))?;
-        Record::decode(bytes)
+        Record::decode(&bytes)
     }
 
     /// Parses the content of its file.
-    pub fn decode(mut bytes: Vec<u8>) -> Result<Record, String> {
-        let version = bytes.first_chunk().ok_or("it is empty")?;
-        match u16::from_le_bytes(*version) {
-            VERSION => {}
-            WITH_FEWER_OPTIONS => add_options(&mut bytes)?,
-            WITHOUT_ENDING => {
-                add_options(&mut bytes)?;
-                // As the form writes that there is none.
-                bytes.push(0);
-            }
-            other => {
-                return Err(format!("it is of version {other}, and this dvs knows {VERSION}"));
-            }
+    pub fn decode(bytes: &[u8]) -> Result<Record, String> {
+        let (version, body) = bytes.split_first_chunk().ok_or("it is empty")?;
+        let version = u16::from_le_bytes(*version);
+        if version != VERSION {
+            return Err(format!("it is of version {version}, and this dvs knows {VERSION}"));
         }
-        let body = bytes.get(2..).unwrap_or_default();
         match postcard::take_from_bytes(body) {
             Ok((record, [])) => Ok(record),
             _ => Err("it is damaged".to_owned()),
         }
     }
-}
-
-/// A record of version 2 or 3 up to the end of its options: version, name, time, and the options' fields in order.
-type OldHead = (
-    ([u8; 2], String, u64),
-    (Option<String>, Option<u16>, Policy, ImageOption, Vec<ShareOption>, Option<String>),
-    (NetworkOption, bool, Vec<String>, Vec<String>, Option<u32>, Option<u64>, Option<u32>),
-    (Vec<(String, String)>, Option<i32>, Option<u32>, Vec<Publish>),
-);
-
-/// Gives such a record the options that it lacks: `false` and `None` are a zero each.
-fn add_options(bytes: &mut Vec<u8>) -> Result<(), String> {
-    let (_, rest) = postcard::take_from_bytes::<OldHead>(bytes).map_err(|_| "it is damaged")?;
-    let end = bytes.len() - rest.len();
-    bytes.splice(end..end, [0, 0]);
-    Ok(())
 }
 
 /// The folder that holds the detached containers of a node.
@@ -281,21 +247,11 @@ mod tests {
             std::fs::write(&path, &whole[..length]).unwrap();
             assert!(Record::load(folder.path()).is_err(), "{length}");
         }
-        let mut before = whole.clone();
-        let head = postcard::to_stdvec(&(&record.name, record.created, &record.options)).unwrap();
-        // The last two bytes of the options, behind the two of the version.
-        before.drain(head.len()..head.len() + 2);
-        before[0] = 3;
-        std::fs::write(&path, &before).unwrap();
-        assert_eq!(Record::load(folder.path()), Ok(record.clone()), "of the version before");
-        assert_eq!(before.pop(), Some(0), "nothing is ending");
-        before[0] = 2;
-        std::fs::write(&path, &before).unwrap();
-        assert_eq!(Record::load(folder.path()), Ok(record.clone()), "of the one before that");
-        let mut other = whole;
-        other[0] = 9;
-        std::fs::write(&path, other).unwrap();
-        assert!(Record::load(folder.path()).unwrap_err().contains("version 9"));
+        for version in [2, 3, 9] {
+            std::fs::write(&path, [&[version], &whole[1..]].concat()).unwrap();
+            let error = Record::load(folder.path()).unwrap_err();
+            assert_eq!(error, format!("it is of version {version}, and this dvs knows 4"));
+        }
         assert!(record.save(Path::new("/no/such")).unwrap_err().message.contains("web"));
     }
 }

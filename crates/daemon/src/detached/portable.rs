@@ -32,7 +32,7 @@ pub fn export(state: &std::path::Path, record: &Record) -> Result<Text, Failure>
 /// The record as it was exported, with the paths of that host.
 pub fn peek(bytes: &Text) -> Result<Record, Failure> {
     let decoded = postcard::from_bytes(&bytes.0).map_err(|error| error.to_string());
-    decoded.and_then(|Portable::Version1 { record, .. }| Record::decode(record.0)).map_err(|why| {
+    decoded.and_then(|Portable::Version1 { record, .. }| Record::decode(&record.0)).map_err(|why| {
         Failure::new(format!("the container's record cannot be read ({why}); upgrade dvs"))
     })
 }
@@ -54,7 +54,8 @@ pub(crate) fn import(host: &std::sync::Arc<Host>, bytes: &Text) -> Result<Record
     let Portable::Version1 { volumes: theirs, is_root, record } =
         postcard::from_bytes(&bytes.0).map_err(|error| unreadable(error.to_string()))?;
     host.check_same_privileges(is_root)?;
-    let (mut record, state) = (Record::decode(record.0).map_err(unreadable)?, &host.config().state);
+    let (mut record, state) =
+        (Record::decode(&record.0).map_err(unreadable)?, &host.config().state);
     let relocate = |path: &PathBuf| {
         path.strip_prefix(&theirs).ok().map(|name| volumes::folder(state, &name.to_string_lossy()))
     };
