@@ -24,6 +24,7 @@ pub mod secret;
 pub mod service;
 pub mod settings;
 pub mod sync;
+pub mod text;
 pub mod tunnel;
 pub mod volume;
 pub mod wire;

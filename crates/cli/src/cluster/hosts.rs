@@ -15,6 +15,7 @@ use dvs_cluster::membership::{self, DEFAULT_PORT};
 use dvs_daemon::spawn;
 use dvs_engine::daemons::check_machine;
 use dvs_engine::syntax::times;
+use dvs_engine::text_file::read_text;
 use dvs_store::folders::Folders;
 use std::io::Read;
 use std::net::{SocketAddr, TcpListener};
@@ -195,19 +196,14 @@ pub(super) fn check_no_node() -> Result<(), Failure> {
 }
 
 fn read_token(path: &Path) -> Result<String, Failure> {
-    let mut text = String::new();
     let read = if path == Path::new("-") {
-        std::io::stdin().lock().take(MAX_TOKEN_FILE).read_to_string(&mut text)
+        read_text(std::io::stdin().lock().take(MAX_TOKEN_FILE))
     } else {
-        std::fs::File::open(path)
-            .and_then(|file| file.take(MAX_TOKEN_FILE).read_to_string(&mut text))
+        std::fs::File::open(path).and_then(|file| read_text(file.take(MAX_TOKEN_FILE)))
     };
-    match read {
-        Ok(_) => Ok(text),
-        Err(error) => {
-            Err(Failure::new(format!("--token-file {}: {}", path.display(), reason(&error))))
-        }
-    }
+    read.map_err(|error| {
+        Failure::new(format!("--token-file {}: {}", path.display(), reason(&error)))
+    })
 }
 
 /// `dvs node rm`.

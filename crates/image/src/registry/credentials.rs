@@ -57,9 +57,9 @@ impl CredentialStore {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.context(path.display())?,
         };
-        let json: Value = match bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes) {
+        let json: Value = match dvs_api::text::decode(&bytes).context(path.display())? {
             text if text.trim_ascii().is_empty() => json!({}),
-            text => serde_json::from_slice(text)
+            text => serde_json::from_str(&text)
                 .context(format!("{} is not valid JSON", path.display()))?,
         };
         if !json.is_object() || !(json["auths"].is_object() || json["auths"].is_null()) {
