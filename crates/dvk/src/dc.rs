@@ -162,17 +162,20 @@ impl Dc {
 
     /// Its number.
     #[must_use]
+    #[doc(hidden)]
     pub fn id(&self) -> DcId {
         self.dc.id
     }
 
     /// The node that keeps its names.
     #[must_use]
+    #[doc(hidden)]
     pub fn home(&self) -> NodeId {
         self.dc.home
     }
 
     /// From now on only these nodes, and this one, reach the container's endpoints here.
+    #[doc(hidden)]
     pub fn restrict(&self, nodes: &[NodeId]) {
         let nodes: BTreeSet<NodeId> = nodes.iter().copied().collect();
         self.shared.exchange.lock().unwrap().restrict_dc(self.dc.id, nodes);
@@ -194,6 +197,7 @@ impl Dc {
     ///
     /// # Errors
     /// As [`Dc::bind`]; [`NameError::Full`] also when the program has too many.
+    #[doc(hidden)]
     pub fn movable(&self, name: Option<&str>) -> Result<Endpoint, NameError> {
         match name {
             _ if self.shared.hub.is_some() => hosted::guest::open(self, name),
@@ -206,6 +210,7 @@ impl Dc {
     ///
     /// # Errors
     /// As [`Dc::movable`].
+    #[doc(hidden)]
     pub async fn movable_async(&self, name: Option<&str>) -> Result<Endpoint, NameError> {
         match name {
             _ if self.shared.hub.is_some() => hosted::guest::open_async(self, name).await,
@@ -233,6 +238,7 @@ impl Dc {
     ///
     /// # Errors
     /// Too many stand by, or the registry cannot be asked.
+    #[doc(hidden)]
     pub fn bind_as(&self, name: &str, role: Role) -> Result<(Endpoint, Address), NameError> {
         let endpoint = self.make(Some(name.into()))?;
         let request =
@@ -246,6 +252,7 @@ impl Dc {
     ///
     /// # Errors
     /// As [`Dc::bind`].
+    #[doc(hidden)]
     pub async fn bind_async(&self, name: &str) -> Result<Endpoint, NameError> {
         self.bind_as_async(name, Role::Primary).await.map(|(endpoint, _)| endpoint)
     }
@@ -254,6 +261,7 @@ impl Dc {
     ///
     /// # Errors
     /// As [`Dc::bind_as`].
+    #[doc(hidden)]
     pub async fn bind_as_async(
         &self,
         name: &str,
@@ -296,6 +304,7 @@ impl Dc {
     ///
     /// # Errors
     /// As [`Dc::resolve`].
+    #[doc(hidden)]
     pub async fn resolve_async(&self, name: &str, timeout: Duration) -> Result<Address, NameError> {
         if let Some(address) = self.cached(name) {
             return Ok(address);
@@ -328,6 +337,7 @@ impl Dc {
     ///
     /// # Errors
     /// When the socket cannot be made.
+    #[doc(hidden)]
     pub fn listen(&self, path: impl AsRef<Path>, mode: u32) -> Result<(), ConnectError> {
         attach::daemon::listen(&self.shared, (self.dc.id, self.dc.home), path.as_ref(), mode)
     }
@@ -336,16 +346,19 @@ impl Dc {
     ///
     /// # Errors
     /// When the node is closed, or cannot watch it.
+    #[doc(hidden)]
     pub fn listen_at(&self, socket: UnixListener) -> Result<(), ConnectError> {
         attach::daemon::serve(&self.shared, (self.dc.id, self.dc.home), socket, None)
     }
 
     /// Attaches the process that has the other end of a connection, or will get it.
+    #[doc(hidden)]
     pub fn admit(&self, connection: UnixStream) {
         attach::daemon::admit(&self.shared, (self.dc.id, self.dc.home), connection);
     }
 
     /// Closes the container on this node: its endpoints end, who waits hears so.
+    #[doc(hidden)]
     pub fn close(&self) {
         self.shared.processes.close_dc(self.dc.id);
         self.shared.dcs.lock().unwrap().remove(&self.dc.id);

@@ -68,12 +68,14 @@ impl Endpoint {
 
     /// Where it is, for others to send to.
     #[must_use]
+    #[doc(hidden)]
     pub fn address(&self) -> Address {
         self.port().address()
     }
 
     /// Its name, if it has one.
     #[must_use]
+    #[doc(hidden)]
     pub fn name(&self) -> Option<&str> {
         self.inner.name.as_deref()
     }
@@ -85,6 +87,7 @@ impl Endpoint {
     /// Nothing was sent: [`CallError::Busy`] when too many wait, others as they say. A process that
     /// is attached to its node ([`crate::attach`]) hears of the end of a destination with a later
     /// message to it.
+    #[doc(hidden)]
     pub fn post(&self, to: &Address, body: Vec<u8>) -> Result<(), CallError> {
         self.post_on(Lane::Small, to, body)
     }
@@ -93,6 +96,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// As [`Endpoint::post`].
+    #[doc(hidden)]
     pub fn post_on(&self, lane: Lane, to: &Address, body: Vec<u8>) -> Result<(), CallError> {
         let outgoing = Outgoing { to: *to, kind: MessageKind::Post, lane, body, deadline: 0 };
         self.port().begin(outgoing, None).map_err(|refused| refused.error).map(|_| ())
@@ -102,6 +106,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// As [`Endpoint::post`], with the message.
+    #[doc(hidden)]
     pub fn try_post_on(
         &self,
         lane: Lane,
@@ -117,6 +122,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// As [`Endpoint::post`]; `Busy` only after the time; [`CallError::InHandler`] in a handler.
+    #[doc(hidden)]
     pub fn post_within(
         &self,
         lane: Lane,
@@ -133,6 +139,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// Not received, or (node gone, time over) not known to be.
+    #[doc(hidden)]
     pub fn send(&self, to: &Address, body: Vec<u8>, timeout: Duration) -> Result<(), CallError> {
         call(self.port(), MessageKind::Send, Lane::Small, to, body, timeout).map(|_| ())
     }
@@ -154,6 +161,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// As [`Endpoint::call`].
+    #[doc(hidden)]
     pub fn call_on(
         &self,
         lane: Lane,
@@ -167,6 +175,7 @@ impl Endpoint {
     /// Sends a request and calls back with the answer. The callback runs once, on the thread that
     /// delivers the answer, and must not block. It also runs (possibly before this returns, on this
     /// thread) when nothing could be sent; it never waits for room.
+    #[doc(hidden)]
     pub fn call_with(
         &self,
         lane: Lane,
@@ -188,6 +197,7 @@ impl Endpoint {
 
     /// [`Endpoint::call_on`] for async code, on any executor. The request is sent at once; a future
     /// that is dropped takes it back.
+    #[doc(hidden)]
     pub fn call_async(
         &self,
         lane: Lane,
@@ -199,6 +209,7 @@ impl Endpoint {
     }
 
     /// [`Endpoint::send`] for async code. The answer is empty.
+    #[doc(hidden)]
     pub fn send_async(&self, to: &Address, body: Vec<u8>, timeout: Duration) -> Pending<Vec<u8>> {
         self.pending(MessageKind::Send, Lane::Small, to, body, timeout)
     }
@@ -207,6 +218,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// As [`Endpoint::post`]; `Busy` only after the time.
+    #[doc(hidden)]
     pub async fn post_async(
         &self,
         lane: Lane,
@@ -235,6 +247,7 @@ impl Endpoint {
 
     /// [`Endpoint::call_with`] that never says `Busy`: it calls as soon as there is room, and `timeout` counts from
     /// then. Later messages may overtake it. `then` also gets this endpoint, if somebody still holds it.
+    #[doc(hidden)]
     pub fn call_soon(
         &self,
         lane: Lane,
@@ -282,11 +295,13 @@ impl Endpoint {
 
     /// [`Endpoint::receive`] for async code. A message that came before the future was dropped is
     /// lost with it; a call's sender hears that it was dropped.
+    #[doc(hidden)]
     pub fn receive_async(&self, timeout: Duration) -> PendingMessage {
         self.pending_message(From::Any, timeout)
     }
 
     /// [`Endpoint::receive_from`] for async code, see [`Endpoint::receive_async`].
+    #[doc(hidden)]
     pub fn receive_from_async(&self, source: &Address, timeout: Duration) -> PendingMessage {
         self.pending_message(From::One(*source), timeout)
     }
@@ -336,6 +351,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// When the destination cannot be reached; whether it exists on another node is not asked.
+    #[doc(hidden)]
     pub fn notify(&self, to: &Address, bits: u64) -> Result<(), CallError> {
         self.port().notify(to, bits)
     }
@@ -344,6 +360,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// None came.
+    #[doc(hidden)]
     pub fn receive(&self, timeout: Duration) -> Result<Message, ReceiveError> {
         self.receive_matching(From::Any, timeout)
     }
@@ -352,6 +369,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// None came, or none can come any more.
+    #[doc(hidden)]
     pub fn receive_from(
         &self,
         source: &Address,
@@ -373,6 +391,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// When the endpoint is closed.
+    #[doc(hidden)]
     pub fn permit_everybody(&self, rights: Rights) -> Result<(), CallError> {
         self.manage(&self.address(), Manage::Permit(Permit::Everybody(rights)))
     }
@@ -381,6 +400,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// [`CallError::Busy`] when too many are named; when the endpoint is closed.
+    #[doc(hidden)]
     pub fn grant(&self, to: &Address, rights: Rights) -> Result<(), CallError> {
         self.manage(&self.address(), Manage::Permit(Permit::One(*to, rights)))
     }
@@ -389,17 +409,20 @@ impl Endpoint {
     ///
     /// # Errors
     /// [`CallError::Denied`] without [`Rights::MANAGE`]; when it cannot be reached.
+    #[doc(hidden)]
     pub fn manage(&self, of: &Address, what: Manage) -> Result<(), CallError> {
         self.port().manage(of, what, MANAGE)
     }
 
     /// Ends the endpoint now, for all clones: whoever waits at it or for it hears so.
+    #[doc(hidden)]
     pub fn close(&self) {
         self.port().end();
     }
 
     /// Figures; `None` after its end.
     #[must_use]
+    #[doc(hidden)]
     pub fn statistics(&self) -> Option<EndpointStatistics> {
         self.port().statistics()
     }

@@ -59,6 +59,7 @@ pub struct Address {
 impl Address {
     /// Where the endpoint was made, and is if it has not moved.
     #[must_use]
+    #[doc(hidden)]
     pub fn birthplace(&self) -> Place {
         Place { node: self.node, incarnation: self.incarnation }
     }

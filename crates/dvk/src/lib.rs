@@ -1,5 +1,9 @@
 //! The distributed virtualization kernel: endpoints and messages that do not care where they are.
 //!
+//! The stable API is [`attach()`], [`coordination`], and calls between named endpoints: [`Dc::endpoint`], [`Dc::bind`],
+//! [`Dc::resolve`], [`Endpoint::call`], [`Endpoint::set_handler`] and [`Message::reply`]. Hidden items serve DVS itself
+//! and its C library, and may change in any release.
+//!
 //! An endpoint lives in one distributed container (DC) and is found there by name. Whoever has its
 //! [`Address`] can send to it, from the same process or from another node; nothing crosses from one
 //! container to another. The vocabulary and the primitives are those of M3-IPC (Pessolani, *An
@@ -50,6 +54,7 @@ mod batch;
 mod bytes;
 mod cancel;
 pub mod coordination;
+#[doc(hidden)]
 pub mod core;
 mod dc;
 mod deliver;
@@ -63,6 +68,7 @@ mod lead;
 mod listen;
 mod message;
 mod moving;
+#[doc(hidden)]
 pub mod mux;
 mod node;
 mod peer;
@@ -74,29 +80,57 @@ mod route;
 mod service;
 mod stream;
 mod timer;
+#[doc(hidden)]
 pub mod tls;
+#[doc(hidden)]
 pub mod typed;
 mod versioned;
 
-pub use crate::core::exchange::{EndpointStatistics, ExchangeStatistics, Manage};
-pub use crate::core::frame::MAX_MESSAGE;
-pub use crate::core::inbox::MessageKind;
-pub use crate::core::link::{DownReason, LaneStatistics};
-pub use crate::core::registry::Role;
-pub use crate::core::rights::{Permit, Rights};
-pub use attach::{AttachError, AttachPoint, Attached, attach};
-pub use batch::batched;
-pub use bytes::{ByteStream, StreamListener};
-pub use cancel::Cancellation;
+pub use attach::{AttachError, Attached, attach};
 pub use dc::Dc;
-pub use dial::{Connector, LinkAddress};
 pub use endpoint::Endpoint;
-pub use error::{CallError, ConnectError, MoveError, NameError, ReceiveError};
+pub use error::{CallError, NameError};
+pub use ids::Address;
+pub use message::Message;
+
+// The rest is public only for the other crates of DVS.
+#[doc(hidden)]
+pub use crate::core::exchange::{EndpointStatistics, ExchangeStatistics, Manage};
+#[doc(hidden)]
+pub use crate::core::frame::MAX_MESSAGE;
+#[doc(hidden)]
+pub use crate::core::inbox::MessageKind;
+#[doc(hidden)]
+pub use crate::core::link::{DownReason, LaneStatistics};
+#[doc(hidden)]
+pub use crate::core::registry::Role;
+#[doc(hidden)]
+pub use crate::core::rights::{Permit, Rights};
+#[doc(hidden)]
+pub use attach::AttachPoint;
+#[doc(hidden)]
+pub use batch::batched;
+#[doc(hidden)]
+pub use bytes::{ByteStream, StreamListener};
+#[doc(hidden)]
+pub use cancel::Cancellation;
+#[doc(hidden)]
+pub use dial::{Connector, LinkAddress};
+#[doc(hidden)]
+pub use error::{ConnectError, MoveError, ReceiveError};
+#[doc(hidden)]
 pub use hosted::MAX_PROCESS_STATE;
-pub use ids::{Address, DcId, Lane, NodeId, Place};
-pub use message::{Message, ReplyTo};
+#[doc(hidden)]
+pub use ids::{DcId, Lane, NodeId, Place};
+#[doc(hidden)]
+pub use message::ReplyTo;
+#[doc(hidden)]
 pub use moving::{MAX_STATE, Moving, Ticket, Welcomed};
+#[doc(hidden)]
 pub use node::{HostTimes, MAX_PEERS, Node, NodeConfig, NodeEvent};
+#[doc(hidden)]
 pub use pending::{Pending, PendingMessage};
+#[doc(hidden)]
 pub use region::{Access, Region, RegionAddress};
+#[doc(hidden)]
 pub use route::{Accepted, route_preface};

@@ -43,6 +43,7 @@ impl Message {
     /// Whether this says that the endpoint, which stood by for a name, has it from now on (see
     /// [`crate::Dc::stand_by`]). Nobody but the container's registry can send it.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_promotion(&self) -> bool {
         self.kind == MessageKind::Notify
             && self.source.number == REGISTRY
@@ -58,6 +59,7 @@ impl Message {
     }
 
     /// Takes the right to answer out, for another thread or a later time.
+    #[doc(hidden)]
     pub fn take_reply(&mut self) -> Option<ReplyTo> {
         self.reply.take()
     }

@@ -177,6 +177,7 @@ impl std::fmt::Debug for Moving<'_> {
     }
 }
 
+#[doc(hidden)]
 impl Dc {
     /// Says how endpoints of a kind are received on this node. `take` gets the state that was sent
     /// along and makes the service of it, or refuses with a reason, which leaves the endpoint where
@@ -214,6 +215,7 @@ impl Dc {
     }
 }
 
+#[doc(hidden)]
 impl Endpoint {
     /// Moves the endpoint to another node, which must [welcome](Dc::welcome) its `kind`. `state` is
     /// called when the endpoint's handler has ended and will not run here again. After that this
@@ -499,6 +501,7 @@ impl Welcomes {
     }
 }
 
+#[doc(hidden)]
 impl Dc {
     /// In an attached process: makes a service of a state that its daemon brings.
     pub(crate) fn take(&self, number: u64, kind: &str, state: Vec<u8>) -> Offered {
@@ -551,6 +554,7 @@ impl Dc {
     }
 }
 
+#[doc(hidden)]
 impl Message {
     /// Takes the right to answer out as plain data, to be sent along with the endpoint's state.
     pub fn take_ticket(&mut self) -> Option<Ticket> {

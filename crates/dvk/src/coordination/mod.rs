@@ -17,11 +17,13 @@
 mod group;
 mod lease;
 mod lock;
+#[doc(hidden)]
 pub mod protocol;
 
 pub use group::{Delivery, Group};
 pub use lease::Lease;
 pub use lock::{Leader, Lock};
+#[doc(inline)]
 pub use protocol::{Entry, Error, Event, EventKind, PutOptions, Result};
 
 use crate::{CallError, Dc, NameError};

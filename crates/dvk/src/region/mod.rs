@@ -129,6 +129,7 @@ impl Drop for Region {
     }
 }
 
+#[doc(hidden)]
 impl Endpoint {
     /// Shares new memory of zeroes. Nobody else may use it before [`Region::grant`].
     ///
