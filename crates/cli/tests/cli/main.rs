@@ -47,7 +47,6 @@ mod snapshots;
 mod ssh;
 mod stalls;
 mod terminals;
-mod upgrade;
 mod view;
 mod volumes;
 mod web;
