@@ -3,7 +3,7 @@
 rounds=$4 parts=$5
 . "$here/../failover/hosts.sh"
 make_base
-make_cluster 3
+make_cluster_with_default_lease 3
 provide base
 . "$here/../../bench/src/scenario.sh"
 

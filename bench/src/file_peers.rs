@@ -5,7 +5,7 @@ use crate::figures::{Compare, Report, series_of};
 use crate::programs::measurer;
 use anyhow::ensure;
 
-const SCRIPT: &str = concat!(include_str!("hosts.sh"), include_str!("file_peers.sh"));
+const SCRIPT: &str = concat!(crate::hosts_script!(), include_str!("file_peers.sh"));
 /// What is measured: its key in the script's output, and its title.
 const FIGURES: [(&str, &str); 9] = [
     ("unpack", "tar xf of 500 small files on another host"),

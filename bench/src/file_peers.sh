@@ -1,4 +1,4 @@
-# `dvs-bench file-peers`, after hosts.sh: lines of way, figure and value for $1 rounds, over a cable of $2 µs. Host 1 serves, host 2 works.
+# `dvs-bench file-peers`, after cluster.sh: lines of way, figure and value for $1 rounds, over a cable of $2 µs. Host 1 serves, host 2 works.
 # It is pid 1 of its own namespaces, so servers and mounts end with it.
 mkdir -p tree native dvs sshfs gluster served/{sshfs,brick1,brick2,glusterd,log}
 for i in {1..500}; do mkdir -p tree/$((i % 20)); seq $((i * 2)) >tree/$((i % 20))/file$i; done
@@ -15,25 +15,26 @@ sed s/x/y/ <lines >large
 echo $(((${EPOCHREALTIME/[.,]} - began) / 1000))
 cmp lines large
 END
-make_hosts "$2"
+prepare_hosts 2 "$2"
+start_nodes
 ways=(native dvs)
 
 if command -v sshfs >/dev/null && [ -x /usr/sbin/sshd ]; then
     ssh-keygen -q -t ed25519 -N '' -f served/key
     mkdir -p /run/sshd
-    on 1 /usr/sbin/sshd -f /dev/null -h "$PWD/served/key" -o "AuthorizedKeysFile $PWD/served/key.pub" \
+    at 1 /usr/sbin/sshd -f /dev/null -h "$PWD/served/key" -o "AuthorizedKeysFile $PWD/served/key.pub" \
         -o 'StrictModes no' -o 'Subsystem sftp internal-sftp'
-    on 2 sshfs -F /dev/null -o "IdentityFile=$PWD/served/key,ConnectionAttempts=10" \
-        -o StrictHostKeyChecking=no,UserKnownHostsFile=/dev/null "192.0.2.1:$PWD/served/sshfs" sshfs
+    at 2 sshfs -F /dev/null -o "IdentityFile=$PWD/served/key,ConnectionAttempts=10" \
+        -o StrictHostKeyChecking=no,UserKnownHostsFile=/dev/null "10.77.0.1:$PWD/served/sshfs" sshfs
     ways+=(sshfs)
 fi
 if command -v glusterd >/dev/null; then
     mount --bind served/glusterd /var/lib/glusterd
     mount --bind served/log /var/log/glusterfs
-    on 1 glusterd
-    on 1 gluster --mode=script volume create two replica 2 "192.0.2.1:$PWD"/served/brick{1,2} force >&2
-    on 1 gluster volume start two >&2
-    on 2 glusterfs --volfile-server=192.0.2.1 --volfile-id=two gluster
+    at 1 glusterd
+    at 1 gluster --mode=script volume create two replica 2 "10.77.0.1:$PWD"/served/brick{1,2} force >&2
+    at 1 gluster volume start two >&2
+    at 2 glusterfs --volfile-server=10.77.0.1 --volfile-id=two gluster
     ways+=(gluster)
 fi
 
@@ -44,7 +45,7 @@ timed() {
 for _ in $(seq "$1"); do
     for way in "${ways[@]}"; do
         in=()
-        [ "$way" != dvs ] || in=(dvs_on 1 run --nodes 2 --place spread --)
+        [ "$way" != dvs ] || in=(on 1 run --nodes 2 --place spread --)
         timed unpack 'tar tf ../tree.tar >/dev/null' 'tar xf ../tree.tar'
         timed stat 'stat . >/dev/null' "stat -c %s $(xargs <names) >/dev/null"
         timed first 'grep -c 1 ../names >/dev/null' 'grep -rc 1 tree >/dev/null'

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use dvs_tests::case::find_program;
 
 const SCRIPT: &str = concat!(
-    include_str!("hosts.sh"),
+    crate::hosts_script!(),
     include_str!("../../tests/images/fixtures.sh"),
     include_str!("images.sh")
 );

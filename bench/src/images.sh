@@ -1,11 +1,12 @@
 # shellcheck shell=bash
-# Follows hosts.sh and the tests' fixtures.sh. Arguments: the rounds; the parts; the cgroups of three hosts.
-# shellcheck disable=SC2154,SC2034 # hosts.sh sets dvs and reads groups.
+# Follows cluster.sh and the tests' fixtures.sh. Arguments: the rounds; the parts; the cgroups of three hosts.
+# shellcheck disable=SC2154,SC2034 # cluster.sh sets dvs, and tests/hosts.sh reads groups.
 rounds=$1 parts=$2
 groups=("" "${@:3}")
 export DVS_RUN_DIR=/run/dvs DVS_STATE_DIR=$PWD/state
 ip link set lo up
-make_hosts 0 3
+prepare_hosts 3
+start_nodes
 # Podman keeps a cache and locks here. crun refuses a hybrid cgroup layout even when it manages none.
 mount -t tmpfs none /var/lib
 mount -t tmpfs none /dev/shm
@@ -57,12 +58,12 @@ part_start() {
 }
 part_build() {
     printf '%s\n' 'FROM localhost:5000/compiler' 'COPY . /source' 'RUN make -C /source -j6' >source/Dockerfile
-    DVS_STATE_DIR=$hosts/state1 "$dvs" pull -q localhost:5000/compiler >/dev/null
+    DVS_STATE_DIR=$top/state1 "$dvs" pull -q localhost:5000/compiler >/dev/null
     buildah "${storage[@]}" pull -q --tls-verify=false localhost:5000/compiler >/dev/null
     for _ in $(seq "$rounds"); do
-        timed 'dvs, one host' build dvs_on 1 build -q --no-cache --nodes 1 source
-        timed 'dvs, three hosts' build dvs_on 1 build -q --no-cache source
-        timed 'buildah, one host' build on 1 buildah "${storage[@]}" bud -q --layers --no-cache --pull-never --isolation chroot source
+        timed 'dvs, one host' build on 1 build -q --no-cache --nodes 1 source
+        timed 'dvs, three hosts' build on 1 build -q --no-cache source
+        timed 'buildah, one host' build at 1 buildah "${storage[@]}" bud -q --layers --no-cache --pull-never --isolation chroot source
     done
 }
 

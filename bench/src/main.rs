@@ -35,6 +35,17 @@ mod start;
 mod store;
 mod web;
 
+/// The beginning of a script with several hosts.
+macro_rules! hosts_script {
+    () => {
+        concat!(
+            include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/hosts.sh")),
+            include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/cluster.sh"))
+        )
+    };
+}
+use hosts_script;
+
 use clap::{Parser, Subcommand};
 use dvs_tests::command::Dvs;
 use figures::Report;
@@ -120,7 +131,7 @@ enum What {
         #[arg(value_parser = services::PARTS)]
         parts: Vec<String>,
     },
-    /// How soon the page of dvs web shows a change, and its cost with 3 and 50 nodes (root, chromium, ./test page).
+    /// How soon the page of dvs web shows a change, and its cost with 3 and 50 nodes (root, chromium, ./test ci page).
     Web,
     /// The docker command against DVS and dockerd (root; DVS_TEST_DOCKERD names a folder of tests/images/peer).
     Docker,

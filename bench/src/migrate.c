@@ -1,7 +1,7 @@
 /* The programs of the migration benchmark.
    work MB: writes 1,000 random pages a second. SIGUSR1 ends it, and the file `stall` gets its
    longest pause in milliseconds.
-   receive MB, send MB: copy as much memory over plain TCP to 192.0.2.2. */
+   receive MB, send MB: copy as much memory over plain TCP to 10.77.0.2. */
 #include <arpa/inet.h>
 #include <signal.h>
 #include <stdio.h>
@@ -40,7 +40,7 @@ static int work(char *memory, size_t size) {
 }
 
 static int copy(char *memory, size_t size, int sends) {
-    struct sockaddr_in address = {AF_INET, htons(7000), {inet_addr("192.0.2.2")}, {0}};
+    struct sockaddr_in address = {AF_INET, htons(7000), {inet_addr("10.77.0.2")}, {0}};
     struct sockaddr *at = (struct sockaddr *)&address;
     int link = socket(AF_INET, SOCK_STREAM, 0);
     setsockopt(link, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));

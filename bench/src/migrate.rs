@@ -4,7 +4,7 @@ use crate::Bench;
 use crate::figures::{Compare, Report, series_of};
 use anyhow::ensure;
 
-const SCRIPT: &str = concat!(include_str!("hosts.sh"), include_str!("migrate.sh"));
+const SCRIPT: &str = concat!(crate::hosts_script!(), include_str!("migrate.sh"));
 /// The sizes of the moved process, in MB.
 pub(crate) const SIZES: [u32; 3] = [16, 256, 2560];
 /// Each figure's key in the script's output, its title and its unit.

@@ -1,10 +1,11 @@
 # shellcheck shell=bash
-# Follows hosts.sh. $1 is the number of rounds, the rest are sizes in MB. Prints way, figure and value.
-# shellcheck disable=SC2154 # dvs comes from hosts.sh.
+# Follows cluster.sh. $1 is the number of rounds, the rest are sizes in MB. Prints way, figure and value.
+# shellcheck disable=SC2154 # dvs comes from cluster.sh.
 rounds=$1
 shift
 cc -O2 -o migrate migrate.c
-make_hosts 0
+prepare_hosts 2
+start_nodes
 ip link set lo up
 mkdir /run/images
 
@@ -39,9 +40,9 @@ with_criu() {
 for ((round = 0; round < rounds; round++)); do
     for size; do
         rm -f pid stall
-        on 2 ./migrate receive "$size" &
+        at 2 ./migrate receive "$size" &
         await pid
-        on 1 ./migrate send "$size" | as "plain TCP copy into new memory\ttotal $size"
+        at 1 ./migrate send "$size" | as "plain TCP copy into new memory\ttotal $size"
         wait $!
         rm pid
         if command -v criu >/dev/null; then
@@ -55,10 +56,10 @@ for ((round = 0; round < rounds; round++)); do
             timed "${DVS_MOVER##*/}" "$DVS_MOVER" "$(cat pid)"
             stall "${DVS_MOVER##*/}"
         fi
-        dvs_on 1 run --name it --nodes 2 --place home -- sh -c "./migrate work $size; exit" </dev/null >&2 &
+        on 1 run --name it --nodes 2 --place home -- sh -c "./migrate work $size; exit" </dev/null >&2 &
         await pid
         peaks >before
-        timed dvs dvs_on 1 migrate it "$(cat pid)" --to n2
+        timed dvs on 1 migrate it "$(cat pid)" --to n2
         peaks | awk '$1 in kb { rise += $2 - kb[$1] } { kb[$1] = $2 } END { print rise / 1024 }' before - |
             as "dvs, both hosts\tmemory $size"
         stall dvs

@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-const SCRIPT: &str = concat!(include_str!("hosts.sh"), include_str!("network.sh"));
+const SCRIPT: &str = concat!(crate::hosts_script!(), include_str!("network.sh"));
 /// Bytes of a question and of its answer.
 const SMALL: usize = 64;
 /// Round trips of one measurement.

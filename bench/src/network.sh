@@ -1,4 +1,4 @@
-# One round of `dvs-bench network`, after hosts.sh: lines of way, figure and value. Root is in namespaces of its own.
+# One round of `dvs-bench network`, after cluster.sh: lines of way, figure and value. Root is in namespaces of its own.
 client='./measure inner connections' server='./measure inner answers 0.0.0.0:5000'
 two='--nodes 2 --place spread'
 
@@ -21,25 +21,26 @@ together 'dvs, within one node of two' "$dvs" run --nodes 2 --place home --
 together 'dvs, two nodes of one host' "$dvs" run $two --
 ((EUID == 0)) || exit 0
 
-make_hosts
+prepare_hosts 2
+start_nodes
 for host in 1 2; do
-    on $host ip -batch - <<E
-link add hand type vxlan id 1 remote 192.0.2.$((3 - host)) dstport 4789 dev eth0
+    at $host ip -batch - <<E
+link add hand type vxlan id 1 remote 10.77.0.$((3 - host)) dstport 4789 dev eth0
 address add 198.51.100.$host/24 dev hand
 link set hand up
 E
 done
 
-together 'dvs, two hosts, TLS' dvs_on 1 run $two --
-together 'dvs, two hosts, VXLAN' dvs_on 1 run $two --trusted-network 192.0.2.0/24 --
-apart 'VXLAN by hand' 'on 2' 'on 1' 198.51.100.2
-apart 'dvs, ingress' 'dvs_on 1 run --nodes 1 -p 5000:5000 --' 'on 2' 192.0.2.1
-apart 'dvs, egress' 'on 2' 'dvs_on 1 run --nodes 1 --' 192.0.2.2
+together 'dvs, two hosts, TLS' on 1 run $two --
+together 'dvs, two hosts, VXLAN' on 1 run $two --trusted-network 10.77.0.0/24 --
+apart 'VXLAN by hand' 'at 2' 'at 1' 198.51.100.2
+apart 'dvs, ingress' 'on 1 run --nodes 1 -p 5000:5000 --' 'at 2' 10.77.0.1
+apart 'dvs, egress' 'at 2' 'on 1 run --nodes 1 --' 10.77.0.2
 if command -v slirp4netns >/dev/null; then
     ip netns add guest
-    mkfifo "$hosts/ready"
-    nsenter --net=/run/netns/1 slirp4netns -c -m 65520 -r 3 --netns-type=path /run/netns/guest tap0 3>"$hosts/ready" &>/dev/null &
+    mkfifo "$top/ready"
+    nsenter --net=/run/netns/1 slirp4netns -c -m 65520 -r 3 --netns-type=path /run/netns/guest tap0 3>"$top/ready" &>/dev/null &
     trap "kill $!; end_hosts" EXIT
-    read -r -n 1 <"$hosts/ready"
-    apart 'slirp4netns, egress' 'on 2' 'nsenter --net=/run/netns/guest' 192.0.2.2
+    read -r -n 1 <"$top/ready"
+    apart 'slirp4netns, egress' 'at 2' 'nsenter --net=/run/netns/guest' 10.77.0.2
 fi

@@ -119,7 +119,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// Its folders as `hosts.sh` takes them. The last one counts CPU time.
+    /// Its folders as `tests/hosts.sh` takes them. The last one counts CPU time.
     pub(crate) fn folders(&self) -> String {
         let groups = [&self.quota].into_iter().chain(&self.meter);
         Vec::from_iter(groups.map(|group| group.0.display().to_string())).join(" ")

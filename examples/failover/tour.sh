@@ -9,7 +9,7 @@ show() { echo "n$1\$ dvs ${*:2}"; on "$@"; }
 
 say 'Three hosts form a cluster'
 make_base
-make_cluster 3
+make_cluster_with_default_lease 3
 show 1 node ls
 
 say '1. A process moves to other hosts, and its client keeps its connection'

@@ -3,7 +3,7 @@
 . "$here/../web/common.sh"
 mount -t tmpfs none /dev/shm
 make_base
-make_cluster 3
+make_cluster_with_default_lease 3
 for version in 1 2 3; do
     mkdir "v$version" && echo $version >"v$version/version"
     add_layer base "v$version" "v$version"

@@ -2,7 +2,7 @@
 # A project whose container moves between hosts, of which one is then lost.
 . "$here/../web/common.sh"
 make_base
-make_cluster 3
+make_cluster_with_default_lease 3
 provide base
 describe() { # NAME IMAGE KEYS
     echo "{name: $1, services: {a: {image: $2, pull_policy: never, command: sleep inf, stop_grace_period: 0s, $3}}}" >"$1.yaml"

@@ -4,7 +4,7 @@
 . "$here/../docker/fixtures.sh"
 # shellcheck source=/dev/null
 . "$here/../failover/hosts.sh"
-make_cluster 3
+make_cluster_with_default_lease 3
 serve 1
 make_base
 take make /usr/bin/make

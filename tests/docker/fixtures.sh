@@ -15,7 +15,7 @@ chown -R --reference "$top" "$top/.docker"
 socket=$top/docker.sock
 export DOCKER_HOST=unix://$socket DOCKER_BUILDKIT=0 DOCKER_CLI_HINTS=false
 
-serve() { # [HOST]: of those in tests/failover/hosts.sh
+serve() { # [HOST]: of those in tests/hosts.sh
     # Not through a function, whose subshell would be killed in the server's place.
     DVS_RUN_DIR=$top/run${1:-} DVS_STATE_DIR=$top/state${1:-} ${1:+nsenter "--net=/run/netns/$1"} dvs system service "$DOCKER_HOST" >>"$top/server.log" 2>&1 &
     # shellcheck disable=SC2034 # Scenarios read it.

@@ -3,7 +3,7 @@
 . "$here/../failover/hosts.sh"
 make_base
 says 125 'needs a cluster of 3 hosts' dvs volume create --copies 2 early
-make_cluster 3
+make_cluster_with_default_lease 3
 provide base
 
 echo '== refusals'

@@ -2,7 +2,7 @@
 # A User-Mode Linux guest writes to ext4 on a replicated disk, and loses its host with that host's copy.
 command -v linux.uml >/dev/null || { echo 'SKIPPED: the replicated disk needs user-mode-linux'; exit; }
 . "$here/../failover/hosts.sh"
-make_cluster 3
+make_cluster_with_default_lease 3
 on 1 volume create --copies 3 disk
 guest() { on "$1" run --vos uml --nodes 1 --disk disk:64m -- sh -ec "$2"; }
 guest 1 'mkfs.ext4 -q /dev/ubda; mount /dev/ubda /mnt; cd /mnt

@@ -13,7 +13,7 @@ make_cluster_with_disks() { # HOSTS [DISK_SIZE]
     local host
     disk_size=${2:-512M}
     for host in $(seq "$1"); do wipe_disk "$host"; attach_disk "$host"; done
-    make_cluster "$1"
+    make_cluster_with_default_lease "$1"
 }
 
 # Freezing or shutting down any other file system would stop the machine, so every such step checks this first.

@@ -1,7 +1,7 @@
 # shellcheck shell=bash source=/dev/null disable=SC2016,SC2154 # jq has its own variables; run sets here and top.
 # dvs doctor --cluster names a broken link, a lost host and a missing copy, and dvs node logs reads any host's log.
 . "$here/../failover/hosts.sh"
-make_cluster 3
+make_cluster_with_default_lease 3
 on 1 volume create --copies 3 data >/dev/null
 finds() { on 1 doctor --cluster >report; (($? == $1)) && grep "$2" report; } # EXIT_CODE PATTERN
 

@@ -2,7 +2,7 @@
 # Two homes never both act, and a stale copy is promoted only on request.
 . "$here/../failover/hosts.sh"
 make_base
-make_cluster 3
+make_cluster_with_default_lease 3
 provide base
 
 # Each run sends its number to an observer that every host reaches. It writes no file meanwhile, so only a fence stops it.

@@ -1,26 +1,21 @@
-# shellcheck shell=bash disable=SC2154 # The caller sets top.
-# A cluster whose hosts are network namespaces, and its faults. The tests, the benchmark and the tour use it, inside
-# the namespaces of tests/images/run. Host N has the address 10.77.0.N, and the caller has 10.77.0.100.
+# shellcheck shell=bash source=/dev/null disable=SC2154 # The caller sets here and top.
+# A cluster on the hosts of tests/hosts.sh, its faults and its images, for the scenarios of tests/images/run.
+. "$here/../hosts.sh"
 
-at() { DVS_RUN_DIR=$top/run$1 DVS_STATE_DIR=$top/state$1 nsenter "--net=/run/netns/$1" "${@:2}"; }
-on() { PATH=/run/host$1:$PATH at "$1" dvs "${@:2}"; } # A host may have a dvs of its own.
-add_host() {
-    ip netns add "$1"
-    ip link add "port$1" up master hub type veth peer name eth0 netns "$1"
-    at "$1" sh -c "ip link set lo up && ip link set eth0 up && ip address add 10.77.0.$1/24 dev eth0"
+# Its lease is long, so that a busy machine causes no fail-over.
+make_cluster() { # COUNT
+    make_cluster_with_default_lease "$1"
+    on 1 cluster update --lost-after 1m >/dev/null
+    local host
+    for host in $(seq "$1"); do eventually holds '.lease_seconds > 30' on "$host" cluster status --json; done
 }
-make_cluster() {
-    host_count=$1
+# For scenarios that wait until a host is declared lost.
+make_cluster_with_default_lease() { # COUNT
     export DVS_LOG=info
-    ip link add hub up type bridge
-    ip address add 10.77.0.100/24 dev hub
-    for host in $(seq "$1"); do
-        add_host "$host"
-        if ((host == 1)); then on 1 node start --listen 10.77.0.1; else join "$host" 1; fi >/dev/null
-    done
+    make_hosts "$1"
+    start_nodes
     await_cluster
 }
-join() { on "$2" node token | on "$1" node join --name "n$1" --token-file -; }
 await_cluster() {
     local host
     eventually holds '.warnings == [] and (.voters | length) >= 3 and all(.hosts[]; .state == "live")' on 1 cluster status --json
@@ -31,8 +26,6 @@ next() { echo $(($1 % host_count + 1)); }
 # Faults. A host's processes are those in its namespace, which only the functions above enter.
 pids() { ip netns pids "$1" | xargs -r ps -o pid=,comm= -p | awk -v name="${2:-.}" '$2 ~ name { print $1 }'; }
 signal() { pids "$1" "${3:-}" | xargs -r kill "-$2" 2>/dev/null || true; } # HOST SIGNAL [PATTERN]
-# An ARP lookup whose probes were all sent without a link would fail the host's next connection.
-cable() { ip link set "port$1" "$2" && { [ "$2" = down ] || at "$1" ip neighbour flush all; }; }
 # A shim that is killed during a checkpoint waits for its own file system, until the next dvs command aborts that.
 free_shims() {
     local note

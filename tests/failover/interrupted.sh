@@ -2,7 +2,7 @@
 # Either host crashes at some instant of a move. Afterwards exactly one host has the container, with its files.
 . "$here/../failover/hosts.sh"
 make_base
-make_cluster 3
+make_cluster_with_default_lease 3
 provide base
 has_one_home() { holds 'length == 1 and .[0].state == "running"' on 1 ls -a --cluster --json; }
 # A start on the source finds out what became of the move.

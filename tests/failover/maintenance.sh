@@ -4,8 +4,6 @@
 make_base
 make_cluster 4
 provide_postgres
-# Only planned moves matter here, so a busy machine must not cause a fail-over.
-on 1 cluster update --lost-after 1m >/dev/null
 on 1 run -d --name db --copies 3 --image postgres -p 0.0.0.0:5432:5432 --publish-everywhere
 export PGHOST=10.77.0.4 PGDATABASE=postgres
 sql() { psql -qAt -v ON_ERROR_STOP=1 -c "$1"; }

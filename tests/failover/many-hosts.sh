@@ -3,7 +3,7 @@
 # shellcheck source=tests/failover/hosts.sh
 . "$here/../failover/hosts.sh"
 count=$((${DVS_TEST_HOSTS:-10}))
-make_cluster $count
+make_cluster_with_default_lease $count
 
 is_idle() { ! pids "$1" "^dvs-n$1$" | xargs -I{} sh -c 'cat /proc/{}/task/*/comm' | grep -E '^dvk-(dial|read)'; }
 counts_nodes() { [[ $(on "$1" run --nodes 64 -- true 2>&1 || true) = *"with only $2 running;"* ]]; }

@@ -5,8 +5,6 @@ command -v redis-server >/dev/null || { echo 'SKIPPED: moving a home needs redis
 make_base
 make_cluster 3
 provide_redis
-# Only planned moves matter here, so a busy machine must not cause a fail-over.
-on 1 cluster update --lost-after 1m >/dev/null
 
 redis() { on "$1" exec "$2" -- redis-cli "${@:3}"; }
 # The server's pid and random run id, the id of its first client's connection, and the client's pid.

@@ -3,7 +3,7 @@
 python3 -c 'import numpy' 2>/dev/null || { echo 'SKIPPED: periodic checkpoints are tested with python3-numpy'; exit; }
 . "$here/../failover/hosts.sh"
 make_base
-make_cluster 3
+make_cluster_with_default_lease 3
 provide_numpy
 RANDOM=${DVS_SEED:-1} losses=2
 [ -z "$DVS_TEST_FULL" ] || losses=10

@@ -1,8 +1,8 @@
 # shellcheck shell=bash source=/dev/null disable=SC2016,SC2154 # The guests expand their own variables; run sets here and top.
-# PostgreSQL under pgbench loses its home: 30 times in a full run, and otherwise twice.
+# PostgreSQL under pgbench loses its home twice, or $DVS_TEST_FAULTS times.
 . "$here/../failover/hosts.sh"
 make_base
-make_cluster 3
+make_cluster_with_default_lease 3
 provide_postgres
 on 1 run -d --name db --copies 3 --restart always --image postgres -p 0.0.0.0:5432:5432
 export PGHOST=10.77.0.1 PGDATABASE=postgres
@@ -13,7 +13,7 @@ touch acknowledged
 has_progressed() { (($(wc -l <acknowledged) > $1)) && (($(sql -c 'select count(*) from pgbench_history') > $2)); }
 
 faults=(wipe cut kill pause replace) history=0
-for round in $(seq "$([ "$DVS_TEST_FULL" ] && echo 30 || echo 2)"); do
+for round in $(seq "${DVS_TEST_FAULTS:-2}"); do
     old=${PGHOST##*.} other=$(next "$old") fault=${faults[(round - 1) % ${#faults[@]}]}
     # Both clients log a transaction after its commit, and end when their connection dies.
     connection='keepalives_idle=1 keepalives_interval=1 tcp_user_timeout=2000'

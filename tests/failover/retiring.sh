@@ -2,7 +2,7 @@
 # The number of copies and its minimum, drains and removals that would lose a copy, and a successor that cannot start.
 . "$here/../failover/hosts.sh"
 make_base
-make_cluster 4
+make_cluster_with_default_lease 4
 provide base
 holders() { placement "$1" "$2" '[.nodes[].node] | join(" ")'; }
 await_holders() { eventually placement "$1" "$2" "[.nodes[].node] == (\"$3\" | split(\" \")) and .state == \"healthy\""; }

@@ -1,7 +1,7 @@
 # shellcheck shell=bash source=/dev/null disable=SC2016,SC2154 # The guests expand their own variables; run sets here and top.
 # With --retry-lost, jobs outlive a host, and the copy on a host that is cut off writes nothing more.
 . "$here/../failover/hosts.sh"
-make_cluster 3
+make_cluster_with_default_lease 3
 
 echo '== make and xargs lose a host'
 cp "$here/../failover/retry-jobs.sh" .

@@ -1,10 +1,9 @@
 # shellcheck shell=bash source=/dev/null disable=SC2154 # run sets here and top.
 # Runs the commands of the tutorial on three hosts, and compares their output with the page.
 . "$here/../failover/hosts.sh"
-export host_count=3
 declare -A numbers=([a]=1 [b]=2 [c]=3)
-ip link add hub up type bridge
-for name in a b c; do add_host "${numbers[$name]}" && mkdir "$name"; done
+make_hosts 3
+mkdir a b c
 # shellcheck disable=SC2016 # The script expands these.
 install /dev/stdin /run/bin/scp <<<'#!/bin/sh
 cp "$1" "../${2%:}"'

@@ -3,7 +3,7 @@
 . "$here/../failover/hosts.sh"
 make_base
 for name in old new spare; do umoci config --image oci:base --tag "$name" --config.env "NAME=$name"; done
-make_cluster 3
+make_cluster_with_default_lease 3
 for name in base old new spare; do mkdir -p "$name" && provide "$name"; done
 images() { query '[.[].RepoTags[]] | sort | join(" ")' on 1 image inspect "$@"; }
 

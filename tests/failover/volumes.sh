@@ -2,7 +2,7 @@
 # Replicated volumes: one user from any host, rebuilds, a full disk, and repairs.
 . "$here/../failover/hosts.sh"
 make_base
-make_cluster 4
+make_cluster_with_default_lease 4
 provide base
 use() { on "$1" run --nodes 1 --image base -v data:/data -w /data -- sh -ec "$2"; }
 holders() { placement "$1" data '[.nodes[] | select(.state == "in sync").node] | join(" ")'; }

@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # run sets here and top.
+# shellcheck shell=bash source=/dev/null disable=SC2154 # run sets here and top.
 # examples/images on three hosts. Only the first reaches the registry, which serves Debian's programs under the names
 # and with the conventions of Docker Hub's images.
 make_base
@@ -40,42 +40,41 @@ library=$(python3 -c 'import os; print(os.path.dirname(os.__file__))')
 take python /usr/bin/python3 "$library"/{*.py,collections,email,encodings,html,http,importlib,re,urllib}
 publish python 3-slim --config.cmd python3
 
-ip link add hub up type bridge
-ip address add 10.77.0.1/24 dev hub
-dvs node start --listen 10.77.0.1 >/dev/null
-on() { DVS_RUN_DIR=$top/run$1 DVS_STATE_DIR=$top/state$1 nsenter "--net=/run/netns/$1" "${@:2}"; }
+# The first host is the scenario's own namespace, whose loopback device has the registry.
+. "$here/../hosts.sh"
+make_hosts 0
+dvs node start --listen 10.77.0.100 >/dev/null
+dvs cluster update --lost-after 1m >/dev/null
 for host in 2 3; do
-    ip netns add $host
-    ip link add port$host up master hub type veth peer name eth0 netns $host
-    on $host sh -c "ip link set lo up && ip link set eth0 up && ip address add 10.77.0.$host/24 dev eth0"
-    dvs node token | on $host dvs node join --token-file - >/dev/null
+    add_host $host
+    dvs node token | on $host node join --token-file - >/dev/null
 done
-eventually holds 'map(select(.reached)) | length == 3' on 2 dvs node ls --json
+eventually holds 'map(select(.reached)) | length == 3' on 2 node ls --json
 
 echo '== the second host gets the images from the first'
 cp -r "$here/../../examples/images" project
 cd project || exit
 echo 'services: {app: {place: spread}}' >compose.override.yaml
-says 125 'DB_PASSWORD is not set' on 2 dvs diff
+says 125 'DB_PASSWORD is not set' on 2 diff
 export DB_PASSWORD=s3cret
-says 1 'create visits-web' on 2 dvs diff
+says 1 'create visits-web' on 2 diff
 for image in postgres:17 nginx python:3-slim; do dvs pull -q $image; done
-says 0 'Pulling postgres:17 from node n1' on 2 dvs up
-visit() { eventually on 2 dvs exec visits-web -- test -e /run/nginx.pid; on 2 curl -sS 127.0.0.1:8080; }
+says 0 'Pulling postgres:17 from node n1' on 2 up
+visit() { eventually on 2 exec visits-web -- test -e /run/nginx.pid; at 2 curl -sS 127.0.0.1:8080; }
 prints 'visit 1' visit
-prints '[3,3,3]' query 'map(.nodes | length)' on 2 dvs ls --json
-eventually on 2 sh -c 'dvs logs visits-web | grep GET'
-prints 1000:400 on 2 dvs exec visits-app -- stat -c %u:%a /run/secrets/password
-says 1 'Read-only' on 2 dvs exec -u 0 visits-app -- touch /run/secrets/password
-prints '' on 2 dvs diff
-says 1 'replace visits-db' on 2 env DB_PASSWORD=other dvs diff
-says 0 "another node's copy" on 3 dvs pull visits-app
+prints '[3,3,3]' query 'map(.nodes | length)' on 2 ls --json
+eventually at 2 sh -c 'dvs logs visits-web | grep GET'
+prints 1000:400 on 2 exec visits-app -- stat -c %u:%a /run/secrets/password
+says 1 'Read-only' on 2 exec -u 0 visits-app -- touch /run/secrets/password
+prints '' on 2 diff
+says 1 'replace visits-db' at 2 env DB_PASSWORD=other dvs diff
+says 0 "another node's copy" on 3 pull visits-app
 
 echo '== a new image replaces its container, and the data stays'
 sed -i 's/visit {visit}/guest {visit}/' app/visits.py
-prints 'keep visits-db replace visits-app keep visits-web' on 2 dvs up --build
-on 2 dvs down
-on 2 dvs up
+prints 'keep visits-db replace visits-app keep visits-web' on 2 up --build
+on 2 down
+on 2 up
 prints 'guest 2' visit
-on 2 env -u DB_PASSWORD dvs down -v
+at 2 env -u DB_PASSWORD dvs down -v
 says 1 '' grep -r s3cret "$top/state2"

@@ -61,6 +61,6 @@ stop_load() { # [MOST_FAILURES_PER_HOST]
 }
 
 make_base
-make_cluster 3
+make_cluster_with_default_lease 3
 provide base
 provide_web

@@ -2,11 +2,11 @@
 # Runs page.js, or the script $4 of this folder, with three hosts. Screenshots go to target/screenshots.
 . "$here/../web/common.sh"
 if ! CHROMIUM=$(command -v chromium) || [ ! -d "$here/../web/node_modules" ]; then
-    echo 'SKIPPED: the page needs chromium, and ./test page'
+    echo 'SKIPPED: the page needs chromium, and ./test ci page'
     exit
 fi
 make_base
-make_cluster 3
+make_cluster_with_default_lease 3
 provide base
 # The browser gets a network of its own, because it drops its requests whenever an interface changes.
 ip netns add browser && ip -n browser link set lo up

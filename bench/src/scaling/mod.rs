@@ -19,7 +19,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-const SCRIPT: &str = concat!(include_str!("../hosts.sh"), include_str!("run.sh"));
+const SCRIPT: &str = concat!(crate::hosts_script!(), include_str!("run.sh"));
 /// The quota of all hosts together.
 const CORES: f64 = 1.5;
 

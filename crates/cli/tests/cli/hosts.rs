@@ -451,16 +451,15 @@ fn a_drained_node_finishes_its_work_and_gets_no_more() {
     net.end();
 }
 
-/// The old version is the dvs that `DVS_PREVIOUS` names, or else this one with another protocol number.
+/// The old version is this one with another protocol number.
 #[test]
 fn a_cluster_is_upgraded_one_node_at_a_time() {
     needs_hosts!();
     let world = World::new();
     let net = Net::new(&world, 3);
-    let previous = std::env::var("DVS_PREVIOUS").ok();
     let old = |host: u16, words: &[&str]| {
-        let mut command = net.on(host, previous.as_deref().unwrap_or(env!("CARGO_BIN_EXE_dvs")));
-        command.args(words).env("DVS_TEST_PROTOCOL", "1");
+        let mut command = net.dvs(host, words);
+        command.env("DVS_TEST_PROTOCOL", "1");
         command
     };
     let done = |command| {

@@ -197,7 +197,7 @@ fn check(faults: usize) {
     let seed = std::env::var("DVS_SEED").map_or(1, |seed| seed.parse().unwrap());
     let (world, mut random) = (World::new(), StdRng::seed_from_u64(seed));
     let net = Net::new(&world, 3);
-    net.cluster();
+    net.cluster_with_default_lease();
     let current = Arc::new(AtomicUsize::new(0));
     let workers = [0, 1, 2, 3, 4, 5].map(|number| {
         let (client, seed, current) =

@@ -1,4 +1,4 @@
-//! Compatibility levels. `DVS_TEST_LEVEL` makes this binary act as an older one; `tests/upgrade` uses the real release.
+//! Compatibility levels. `DVS_TEST_LEVEL` makes this binary act as an older one.
 
 use crate::hosts::needs_hosts;
 use crate::world::net::{self, Net};

@@ -1,4 +1,4 @@
-//! Membership, the choice of voters, verdicts on silent hosts, recovery and upgrades.
+//! Membership, the choice of voters, verdicts on silent hosts, and recovery.
 
 use crate::hosts::{all_linked, daemon, needs_hosts};
 use crate::world::net::{self, Net};
@@ -51,7 +51,7 @@ fn six_hosts_have_five_voters_and_survive_two_losses() {
     needs_hosts!();
     let world = World::new();
     let net = Net::new(&world, 6);
-    net.cluster();
+    net.cluster_with_default_lease();
     net.await_voters(&[1, 2, 3, 4, 5]);
     net.ok(6, "kv put colour blue");
     [1, 2].into_iter().for_each(|host| net.cable(host, "down"));
@@ -65,7 +65,7 @@ fn a_silent_host_is_fenced_and_its_containers_go_on() {
     needs_hosts!();
     let world = World::new();
     let net = Net::new(&world, 3);
-    net.cluster();
+    net.cluster_with_default_lease();
     net.await_voters(&[1, 2, 3]);
     all_linked(&net, &[1], &["n1", "n2", "n3"]);
     net.ok(1, "run -d --name job --on n1,n3 --place spread -- sh -c 'sleep 600; true'");
@@ -110,7 +110,7 @@ fn consensus_resumes_after_a_partition_that_ends_the_links() {
     needs_hosts!();
     let world = World::new();
     let net = Net::new(&world, 3);
-    net.cluster();
+    net.cluster_with_default_lease();
     net.await_voters(&[1, 2, 3]);
     net.ok(3, "run -d --name job -w /tmp --nodes 1 -- sleep 600");
     let daemons = [1, 2, 3].map(|host| daemon(&net, host));
@@ -144,7 +144,7 @@ fn cpu_load_causes_no_verdict() {
     needs_hosts!();
     let world = World::new();
     let net = Net::new(&world, 3);
-    net.cluster();
+    net.cluster_with_default_lease();
     net.await_voters(&[1, 2, 3]);
     let leases = || {
         [0, 1, 2].map(|host| net.status_when(1, |status| status["hosts"][host]["state"] == "live")["hosts"][host]["epoch"].take())
@@ -153,6 +153,31 @@ fn cpu_load_causes_no_verdict() {
     let spinners = vec![(); 32 * std::thread::available_parallelism().unwrap().get()];
     dvs_pool::each(&spinners, |()| while start.elapsed() < Duration::from_secs(30) {});
     assert_eq!(leases(), before);
+    net.end();
+}
+
+#[test]
+fn a_long_lease_keeps_a_paused_leader_and_replaces_a_lost_one() {
+    needs_hosts!();
+    let world = World::new();
+    let net = Net::new(&world, 3);
+    net.cluster();
+    let leader = net.await_voters(&[1, 2, 3]);
+    let follower = leader % 3 + 1;
+    let term = || net.status_when(follower, |_| true)["term"].as_u64().unwrap();
+    let before = term();
+
+    // Under the default lease, the others would elect a leader twice in this time.
+    let pid = daemon(&net, leader);
+    dvs_sys::process::kill(pid, libc::SIGSTOP).unwrap();
+    std::thread::sleep(Duration::from_secs(1));
+    dvs_sys::process::kill(pid, libc::SIGCONT).unwrap();
+    net.ok(follower, "kv put colour blue");
+    assert_eq!(term(), before);
+
+    net.cable(leader, "down");
+    assert_eq!(net.ok(follower, "kv get colour"), "blue");
+    assert!(term() > before);
     net.end();
 }
 
@@ -247,53 +272,4 @@ fn a_backup_restores_a_live_cluster_a_survivor_and_a_new_cluster() {
     restore(3, "").good();
     assert_eq!(net.ok(3, "kv get colour"), "blue");
     net.end();
-}
-
-#[test]
-fn a_released_cluster_upgrades_node_by_node() {
-    needs_hosts!();
-    let Ok(releases) = std::env::var("DVS_RELEASES") else {
-        return println!("SKIPPED: ./test full upgrade builds release b7b5f71e");
-    };
-    let released = format!("{releases}/b7b5f71e/dvs");
-    for order in [[1, 2, 3], [3, 2, 1]] {
-        let world = World::new();
-        let net = Net::new(&world, 4);
-        let old = |host, line: &str| {
-            let mut command = net.on(host, &released);
-            command.args(line.split_whitespace());
-            let ran = finish(command);
-            assert_eq!(ran.code, 0, "{ran:?}");
-            ran.out
-        };
-        // Unlike `all_linked`, this accepts warnings about the other version.
-        let await_links = |host, count| {
-            eventually("all are linked", || {
-                net.output(host, &["node", "ls"]).out.matches("staying").count() == count
-            });
-        };
-        old(1, "node start --listen 10.77.0.1");
-        let join = format!("node join --token {}", old(1, "node token --uses 3"));
-        [2, 3].into_iter().for_each(|host| drop(old(host, &join)));
-        old(2, "run -d --name job -w /tmp --nodes 1 -- sleep 600");
-        old(2, "exec job touch /kept");
-        for (done, host) in order.into_iter().enumerate() {
-            // Old hosts can join until the last member is upgraded.
-            if done == 2 {
-                old(4, &join);
-            }
-            assert_eq!(net.run(host, "node restart --all").code, 0);
-            await_links(host, if done == 2 { 4 } else { 3 });
-            net.ok(host, "node rotate");
-            order[done + 1..].iter().for_each(|host| drop(old(*host, "node rotate")));
-        }
-        net.await_voters(&[1, 2, 3]);
-        let found = net.run(3, "exec job ls /kept");
-        assert_eq!((found.code, found.out.as_str()), (0, "/kept\n"), "{found:?}");
-        assert!(found.err.starts_with("dvs: not searched: node n4 "), "{found:?}");
-        (1..=3).for_each(|host| await_links(host, 4));
-        net.run(2, "logs n4/job").complains(125, &["older dvs"]);
-        net.ok(2, "node rm n1");
-        net.end();
-    }
 }

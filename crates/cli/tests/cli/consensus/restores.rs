@@ -49,7 +49,7 @@ fn a_restored_voter_does_not_outvote_a_committed_entry() {
     needs_hosts!();
     let world = World::new();
     let net = Net::new(&world, 3);
-    net.cluster();
+    net.cluster_with_default_lease();
     net.ok(1, "kv put day monday");
     let restored = net.await_voters(&[1, 2, 3]);
     let (behind, current) = (restored % 3 + 1, (restored + 1) % 3 + 1);
@@ -114,7 +114,7 @@ fn a_restored_only_voter_waits_for_a_recovery_from_the_learner() {
     needs_hosts!();
     let world = World::new();
     let net = Net::new(&world, 2);
-    net.cluster();
+    net.cluster_with_default_lease();
     net.status_when(2, |status| status["hosts"][1]["role"] == "learner");
     net.write_for_a_while(1);
     net.snapshot_running(1);
@@ -150,7 +150,7 @@ fn a_host_whose_entries_were_overwritten_while_it_was_off_sets_its_log_aside() {
 fn overwrite_the_entries_of_an_absent_host(leave: fn(&Net<'_>, u16), come_back: fn(&Net<'_>, u16)) {
     let world = World::new();
     let net = Net::new(&world, 3);
-    net.cluster();
+    net.cluster_with_default_lease();
     let current = net.await_voters(&[1, 2, 3]);
     let (behind, restored) = (current % 3 + 1, (current + 1) % 3 + 1);
     net.write_for_a_while(behind);

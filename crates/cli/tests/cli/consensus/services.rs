@@ -22,7 +22,7 @@ fn watches_and_locks_survive_the_leader() {
     needs_hosts!();
     let world = World::new();
     let net = Net::new(&world, 3);
-    net.cluster();
+    net.cluster_with_default_lease();
     let leader = net.await_voters(&[1, 2, 3]);
     let (a, b) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let mut watch = net.spawn(a, "kv watch --prefix app/ --after 0");

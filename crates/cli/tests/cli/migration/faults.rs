@@ -206,7 +206,7 @@ fn run(world: &World, net: &Net, seed: u64) -> (Fault, &'static str) {
 fn inject(seeds: std::ops::Range<u64>) {
     let world = World::new();
     let net = Net::new(&world, 3);
-    net.cluster();
+    net.cluster_with_default_lease();
     copy_guests(&world);
     let mut compile = Command::new("cc");
     compile.args(["-o", "counter", "counter.c"]).current_dir(world.work());

@@ -1,10 +1,12 @@
-//! Hosts: network namespaces joined by a bridge, each with its own mount namespace and folders, in
-//! which the working folder of the test is not to be seen but on the first one.
+//! The hosts of `tests/hosts.sh`, for tests in Rust. Each also gets a mount namespace, and only the first sees the
+//! test's working folder.
 
-use super::{LIMIT, Ran, World, finish, wait};
+use super::{LIMIT, Ran, World, eventually, finish, wait};
 use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+
+const HOSTS_SCRIPT: &str = include_str!("../../../../../tests/hosts.sh");
 
 /// Why hosts cannot be made here, if so.
 pub fn missing() -> Option<String> {
@@ -27,11 +29,12 @@ pub fn missing() -> Option<String> {
 struct Holder(Child);
 
 impl Holder {
-    fn new(kinds: &[&str], script: &str) -> Self {
+    /// Runs a script through a command that enters the namespaces.
+    fn new(enter: &[&str], script: &str) -> Self {
         let script = format!("{script}\necho ready; read end");
-        let mut child = Command::new("unshare")
-            .args(kinds)
-            .args(["sh", "-ec", &script])
+        let mut child = Command::new(enter[0])
+            .args(&enter[1..])
+            .args(["bash", "-ec", &script])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -63,31 +66,15 @@ pub struct Net<'a> {
 impl<'a> Net<'a> {
     /// Hosts 1 to `count`, at 10.77.0.1 and so on.
     pub fn new(world: &'a World, count: u16) -> Self {
-        let hub = Holder::new(&["--net"], "ip link add br0 type bridge; ip link set br0 up");
-        let mut net = Net { world, hub, hosts: Vec::new() };
-        for number in 1..=count {
-            let work = world.work();
-            let hidden = format!("mount -t tmpfs none {}", work.display());
-            let script = if number == 1 { "true" } else { hidden.as_str() };
-            let host = Holder::new(&["--net", "--mount"], script);
-            let port = format!("h{number}");
-            run(Command::new("ip").args(["link", "add", "eth0", "netns", &host.pid()]).args([
-                "type",
-                "veth",
-                "peer",
-                "name",
-                &port,
-                "netns",
-                &net.hub.pid(),
-            ]));
-            net.in_hub(&["ip", "link", "set", &port, "master", "br0", "up"]);
-            let address = format!("{}/24", Net::address(number));
-            net.hosts.push(host);
-            run(net.on(number, "ip").args(["address", "add", &address, "dev", "eth0"]));
-            run(net.on(number, "ip").args(["link", "set", "eth0", "up"]));
-            run(net.on(number, "ip").args(["link", "set", "lo", "up"]));
-        }
-        net
+        let script = format!("{HOSTS_SCRIPT}mount -t tmpfs none /run; make_hosts {count}");
+        let hub = Holder::new(&["unshare", "--net", "--mount"], &script);
+        let hide_work = format!("mount -t tmpfs none {}", world.work().display());
+        let hosts = (1..=count).map(|number| {
+            let network = format!("--net=/proc/{}/root/run/netns/{number}", hub.pid());
+            let script = if number == 1 { "true" } else { &hide_work };
+            Holder::new(&["nsenter", &network, "unshare", "--mount"], script)
+        });
+        Net { world, hosts: hosts.collect(), hub }
     }
 
     /// A host's address.
@@ -95,13 +82,11 @@ impl<'a> Net<'a> {
         format!("10.77.0.{number}")
     }
 
-    fn in_hub(&self, words: &[&str]) {
-        run(Command::new("nsenter").args(["--target", &self.hub.pid(), "--net"]).args(words));
-    }
-
     /// Takes a host's cable out, or puts it in again.
     pub fn cable(&self, number: u16, state: &str) {
-        self.in_hub(&["ip", "link", "set", &format!("h{number}"), state]);
+        run(Command::new("nsenter")
+            .args(["--target", &self.hub.pid(), "--net", "--mount", "bash", "-ec"])
+            .arg(format!("{HOSTS_SCRIPT}cable {number} {state}")));
     }
 
     /// Drops what a host sends to another one (`replace`), or delivers it again (`del`). The sender gets no error.
@@ -178,8 +163,23 @@ impl<'a> Net<'a> {
         wait(child)
     }
 
-    /// Makes a cluster of all hosts: n1 on the first, and so on.
+    /// Makes a cluster of all hosts: n1 on the first, and so on. Its lease is long, so that a busy machine causes no
+    /// verdict.
     pub fn cluster(&self) {
+        self.cluster_with_default_lease();
+        let update = self.output(1, &["cluster", "update", "--lost-after", "1m"]);
+        assert_eq!(update.code, 0, "{update:?}");
+        for number in 1..=u16::try_from(self.hosts.len()).unwrap() {
+            eventually("the host has the long lease", || {
+                let status = self.output(number, &["cluster", "status", "--json"]).out;
+                let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
+                status["lease_seconds"].as_f64() > Some(30.0)
+            });
+        }
+    }
+
+    /// Like [`Net::cluster`], for tests of a host's loss.
+    pub fn cluster_with_default_lease(&self) {
         self.output(1, &["node", "start", "--listen", &Net::address(1)]).good();
         for number in 2..=u16::try_from(self.hosts.len()).unwrap() {
             let token = self.output(1, &["node", "token"]).good().to_owned();
