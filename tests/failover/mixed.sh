@@ -4,7 +4,7 @@
 # A batch with --retry-lost spans the hosts during each round, and must succeed unless its home has a fault.
 # After each round the cluster must be healthy within a minute, and hold every write that ledger.py saw acknowledged.
 #   DVS_SEED               chooses the faults. An even seed uses four hosts, an odd one five
-#   DVS_TEST_FAULTS        their number: 200 in a full run, and otherwise 5
+#   DVS_TEST_FAULTS        their number, 5 by default
 #   DVS_TEST_FAULT_KINDS   limits them to some of the kinds below, separated by commas
 # A seed fixes the kinds, the pauses and the victims' roles. Which host has a role depends on timing.
 command -v cc >/dev/null || { echo 'SKIPPED: the mixed faults need cc'; exit; }
@@ -14,7 +14,7 @@ command -v cc >/dev/null || { echo 'SKIPPED: the mixed faults need cc'; exit; }
 all_kinds=(power power-two power-all shim daemon partition one-way restore wipe wipe-replicas damage full hang drain node-restart restart)
 IFS=', ' read -ra kinds <<<"${DVS_TEST_FAULT_KINDS:-${all_kinds[*]}}"
 # The sample restores the home, hangs its disk while another host is wiped, and restarts the container before a partition.
-if [ "$DVS_TEST_FULL" ]; then seed=${DVS_SEED:-1} wanted=${DVS_TEST_FAULTS:-200}; else seed=${DVS_SEED:-91990} wanted=${DVS_TEST_FAULTS:-5}; fi
+seed=${DVS_SEED:-91990} wanted=${DVS_TEST_FAULTS:-5}
 for kind in "${kinds[@]}"; do [[ " ${all_kinds[*]} " = *" $kind "* ]] || die "DVS_TEST_FAULT_KINDS has $kind; choose from: ${all_kinds[*]}"; done
 [[ $seed =~ ^(0|[1-9][0-9]{0,8})$ ]] || die "DVS_SEED is $seed; give a number of at most nine digits"
 [[ $wanted =~ ^[1-9][0-9]{0,5}$ ]] || die "DVS_TEST_FAULTS is $wanted; give a number from 1 to 999999"

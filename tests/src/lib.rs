@@ -10,6 +10,7 @@ pub mod crashes;
 pub mod descend;
 pub mod machine;
 pub mod observe;
+pub mod shard;
 pub mod takeover;
 pub mod tree;
 pub mod vm;

@@ -10,6 +10,7 @@ use dvs_tests::census::{Census, Count};
 use dvs_tests::command::{Cluster, Dvs, User};
 use dvs_tests::compare;
 use dvs_tests::observe::{self, Observation};
+use dvs_tests::shard::Shard;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -56,9 +57,9 @@ struct Options {
     /// Leave out cases whose name has one of these words.
     #[arg(long)]
     skip: Vec<String>,
-    /// Only every Nth case: a sample.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
-    every: u32,
+    /// Only every Nth case, from the Kth on.
+    #[arg(long, value_name = "K/N", default_value = "1/1")]
+    shard: Shard,
     /// Cases may take so many times as long: for emulated machines.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     slowdown: u32,
@@ -210,12 +211,11 @@ fn chosen(options: &Options) -> anyhow::Result<Vec<Case>> {
             options.filter.is_empty() || options.filter.iter().any(|word| has(case, word))
         })
         .filter(|case| !options.skip.iter().any(|word| case.name.contains(word)))
-        .step_by(options.every as usize)
         .collect();
     if cases.is_empty() {
         bail!("no case in {} matches", options.cases.display());
     }
-    Ok(cases)
+    Ok(options.shard.select(cases))
 }
 
 struct Runner<'a> {

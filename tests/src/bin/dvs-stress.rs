@@ -9,6 +9,7 @@ use dvs_tests::census::Census;
 use dvs_tests::command::{Cluster, Dvs, User};
 use dvs_tests::machine::{Scope, Snapshot, left_over};
 use dvs_tests::observe::{self, End, Observation};
+use dvs_tests::shard::Shard;
 use dvs_tests::{compare, crashes, descend, takeover};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -59,7 +60,7 @@ enum Part {
 #[command(
     about = "Programs, daemons and commands under stress",
     after_help = "Examples:
-  dvs-stress --sample            small counts, for every run of the tests
+  dvs-stress --sample            small counts
   dvs-stress                     the full soak
   dvs-stress daemons --seed 7    one part, repeated from its seed"
 )]
@@ -70,6 +71,9 @@ struct Options {
     /// Small counts.
     #[arg(long)]
     sample: bool,
+    /// Only every Nth part, from the Kth on.
+    #[arg(long, value_name = "K/N", default_value = "1/1")]
+    shard: Shard,
     /// Where random moments come from.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -120,6 +124,7 @@ fn run(options: Options) -> anyhow::Result<usize> {
     } else {
         options.parts.clone()
     };
+    let parts = options.shard.select(parts);
     let stress = Stress { options, dvs, cluster, scope: Scope::default() };
     let mut failures = 0;
     for part in parts {

@@ -5,45 +5,6 @@ use std::fs;
 use std::process::Stdio;
 
 #[test]
-fn help_and_version_and_completion() {
-    let world = World::new();
-    assert!(world.output(&["--help"]).good().contains("dvs run -- make -j4"));
-    assert!(world.output(&["run", "--help"]).good().contains("Examples:"));
-    assert!(world.output(&["version"]).good().starts_with("dvs 0."));
-    let version = world.output(&["version", "--json"]).json();
-    let (commit, levels) = (version["commit"].as_str().unwrap_or("unknown"), &version["levels"]);
-    let details = format!("(commit {commit}, levels {} to {})\n", levels["min"], levels["max"]);
-    assert!(world.output(&["version"]).good().ends_with(&details), "{details}");
-    assert!(world.output(&["version", "--json"]).json()["version"].is_string());
-    for shell in ["bash", "zsh", "fish"] {
-        assert!(world.output(&["completion", shell]).good().contains("doctor"));
-    }
-    world.output(&["completion", "tcsh"]).complains(125, &["tcsh"]);
-    world.nothing_left();
-}
-
-#[test]
-fn bad_words_are_one_line_and_125() {
-    let world = World::new();
-    world.output(&["frobnicate"]).complains(125, &["'frobnicate'", "dvs --help"]);
-    world.run(&["--nodez", "3", "--", "true"]).complains(125, &["'--nodez'", "dvs run --help"]);
-    world.run(&[]).complains(125, &["CMD"]);
-    world.run(&["--nodes", "0", "--", "true"]).complains(125, &["--nodes"]);
-    world.run(&["--name", "a/b", "--", "true"]).complains(125, &["'a/b'", "letters"]);
-    world.run(&["--cpus", "x", "--", "true"]).complains(125, &["--cpus x"]);
-    world.run(&["--memory", "1", "--", "true"]).complains(125, &["--memory 1"]);
-    world.run(&["-v", "/no/such", "--", "true"]).complains(125, &["-v /no/such", "No such file"]);
-    world.run(&["-e", "=x", "--", "true"]).complains(125, &["-e:"]);
-    world.run(&["--env-file", "/no/file", "--", "true"]).complains(125, &["/no/file"]);
-    world.run(&["--image", "/no/image", "--", "true"]).complains(125, &["--image /no/image"]);
-    world.output(&["exec", "nobody", "--", "true"]).complains(125, &["nobody", "dvs ls"]);
-    world.output(&["rm", "-f", "nobody"]).complains(125, &["nobody", "dvs ls"]);
-    world.output(&["ps", "nobody"]).complains(125, &["nobody"]);
-    world.output(&["node", "stop", "nobody"]).complains(125, &["nobody", "dvs node ls"]);
-    world.nothing_left();
-}
-
-#[test]
 fn who_uses_up_the_memory_is_told() {
     let world = World::new();
     let hungry = "exec python3 -c 'x = \"x\" * (200 << 20)'";
@@ -73,34 +34,6 @@ fn folders_are_no_standard_input() {
     let mut command = world.dvs(&["run", "--", "true"]);
     command.stdin(fs::File::open("/").unwrap());
     finish(command).complains(125, &["standard input is a folder"]);
-    world.nothing_left();
-}
-
-#[test]
-fn empty_lists() {
-    let world = World::new();
-    assert_eq!(world.output(&["node", "ls", "--json"]).json(), serde_json::json!([]));
-    assert_eq!(world.output(&["ls", "--json"]).json(), serde_json::json!([]));
-    assert_eq!(world.output(&["ps", "--json"]).json(), serde_json::json!([]));
-    assert!(world.output(&["node", "ls"]).good().starts_with("NODE "));
-    assert!(world.output(&["ls"]).good().starts_with("CONTAINER "));
-    assert!(world.output(&["ps"]).good().starts_with("CONTAINER "));
-    world.nothing_left();
-}
-
-#[test]
-fn the_doctor_tells() {
-    let world = World::new();
-    let report = world.output(&["doctor"]);
-    let json = world.output(&["doctor", "--json"]);
-    assert_eq!(report.code, json.code);
-    let value: serde_json::Value = serde_json::from_str(&json.out).unwrap();
-    assert_eq!(value["can_run"], report.code == 0);
-    let findings = value["findings"].as_array().unwrap();
-    assert!(findings.len() > 10);
-    for finding in findings {
-        assert!(report.out.contains(finding["sentence"].as_str().unwrap()));
-    }
     world.nothing_left();
 }
 
@@ -205,4 +138,78 @@ fn no_name_hides_a_process() {
     drop(running.stdin.take());
     crate::world::wait(running).good();
     world.nothing_left();
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn help_and_version_and_completion() {
+        let world = World::new();
+        assert!(world.output(&["--help"]).good().contains("dvs run -- make -j4"));
+        assert!(world.output(&["run", "--help"]).good().contains("Examples:"));
+        assert!(world.output(&["version"]).good().starts_with("dvs 0."));
+        let version = world.output(&["version", "--json"]).json();
+        let (commit, levels) =
+            (version["commit"].as_str().unwrap_or("unknown"), &version["levels"]);
+        let details = format!("(commit {commit}, levels {} to {})\n", levels["min"], levels["max"]);
+        assert!(world.output(&["version"]).good().ends_with(&details), "{details}");
+        assert!(world.output(&["version", "--json"]).json()["version"].is_string());
+        for shell in ["bash", "zsh", "fish"] {
+            assert!(world.output(&["completion", shell]).good().contains("doctor"));
+        }
+        world.output(&["completion", "tcsh"]).complains(125, &["tcsh"]);
+        world.nothing_left();
+    }
+
+    #[test]
+    fn bad_words_are_one_line_and_125() {
+        let world = World::new();
+        world.output(&["frobnicate"]).complains(125, &["'frobnicate'", "dvs --help"]);
+        world.run(&["--nodez", "3", "--", "true"]).complains(125, &["'--nodez'", "dvs run --help"]);
+        world.run(&[]).complains(125, &["CMD"]);
+        world.run(&["--nodes", "0", "--", "true"]).complains(125, &["--nodes"]);
+        world.run(&["--name", "a/b", "--", "true"]).complains(125, &["'a/b'", "letters"]);
+        world.run(&["--cpus", "x", "--", "true"]).complains(125, &["--cpus x"]);
+        world.run(&["--memory", "1", "--", "true"]).complains(125, &["--memory 1"]);
+        world
+            .run(&["-v", "/no/such", "--", "true"])
+            .complains(125, &["-v /no/such", "No such file"]);
+        world.run(&["-e", "=x", "--", "true"]).complains(125, &["-e:"]);
+        world.run(&["--env-file", "/no/file", "--", "true"]).complains(125, &["/no/file"]);
+        world.run(&["--image", "/no/image", "--", "true"]).complains(125, &["--image /no/image"]);
+        world.output(&["exec", "nobody", "--", "true"]).complains(125, &["nobody", "dvs ls"]);
+        world.output(&["rm", "-f", "nobody"]).complains(125, &["nobody", "dvs ls"]);
+        world.output(&["ps", "nobody"]).complains(125, &["nobody"]);
+        world.output(&["node", "stop", "nobody"]).complains(125, &["nobody", "dvs node ls"]);
+        world.nothing_left();
+    }
+
+    #[test]
+    fn empty_lists() {
+        let world = World::new();
+        assert_eq!(world.output(&["node", "ls", "--json"]).json(), serde_json::json!([]));
+        assert_eq!(world.output(&["ls", "--json"]).json(), serde_json::json!([]));
+        assert_eq!(world.output(&["ps", "--json"]).json(), serde_json::json!([]));
+        assert!(world.output(&["node", "ls"]).good().starts_with("NODE "));
+        assert!(world.output(&["ls"]).good().starts_with("CONTAINER "));
+        assert!(world.output(&["ps"]).good().starts_with("CONTAINER "));
+        world.nothing_left();
+    }
+
+    #[test]
+    fn the_doctor_tells() {
+        let world = World::new();
+        let report = world.output(&["doctor"]);
+        let json = world.output(&["doctor", "--json"]);
+        assert_eq!(report.code, json.code);
+        let value: serde_json::Value = serde_json::from_str(&json.out).unwrap();
+        assert_eq!(value["can_run"], report.code == 0);
+        let findings = value["findings"].as_array().unwrap();
+        assert!(findings.len() > 10);
+        for finding in findings {
+            assert!(report.out.contains(finding["sentence"].as_str().unwrap()));
+        }
+        world.nothing_left();
+    }
 }

@@ -28,38 +28,6 @@ impl Cluster {
 const FOREVER: &str = "echo up; exec sleep 1000";
 
 #[test]
-fn a_detached_container_is_kept_until_it_is_removed() {
-    needs_containers!();
-    let cluster = Cluster::new("1");
-    cluster.keep("web", &["-l", "app=shop"], "echo out; echo err >&2; exit 3");
-    assert_eq!(cluster.good(&["wait", "web"]), "3\n");
-    let logs = cluster.0.output(&["logs", "web"]);
-    assert_eq!((logs.out.as_str(), logs.err.as_str()), ("out\n", "err\n"));
-    // docker's fingers: ls shows what runs, -a what was.
-    assert_eq!(cluster.0.output(&["ls", "--json"]).json(), serde_json::json!([]));
-    for words in [&["ls", "-a", "--json"][..], &["ps", "-a", "--json"], &["ls", "-aq"]] {
-        assert!(cluster.good(words).contains("web"), "{words:?}");
-    }
-    assert!(cluster.good(&["ls", "-a"]).contains("Exited (3)"));
-    let listed = cluster.0.output(&["ls", "--filter", "label=app=shop", "-a", "--json"]).json();
-    assert_eq!((&listed[0]["state"], &listed[0]["exit_code"]), (&"exited".into(), &3.into()));
-    assert_eq!(cluster.good(&["ls", "-q", "--filter", "exited=0"]), "");
-    let all = cluster.inspect("web");
-    assert_eq!(all["program"]["arguments"][0], "sh");
-    assert_eq!(all["labels"]["app"], "shop");
-    // The name stays taken.
-    cluster.complains(&["run", "--name", "web", "--", "true"], &["web", "dvs rm web"]);
-    cluster.complains(&["run", "-d", "--name", "web", "--", "true"], &["web", "dvs rm web"]);
-    cluster.complains(&["exec", "web", "--", "true"], &["is not running", "dvs start web"]);
-    cluster.complains(&["attach", "web"], &["is not running", "dvs start web"]);
-    cluster.complains(&["kill", "web"], &["is not running"]);
-    assert_eq!(cluster.good(&["rm", "web"]), "web\n");
-    cluster.complains(&["logs", "web"], &["web", "dvs ls -a"]);
-    cluster.complains(&["rm", "web"], &["web"]);
-    cluster.end();
-}
-
-#[test]
 fn what_does_not_start_is_said_and_not_kept() {
     needs_containers!();
     let cluster = Cluster::new("1");
@@ -275,28 +243,6 @@ fn ended_ones_start_again_and_outlast_their_daemon() {
     cluster.until("lasting", "started with its daemon", |all| all["state"] == "running");
     assert_eq!(cluster.good(&["logs", "twice"]), "run\nrun\n");
     cluster.end_removing(&["twice", "lasting", "stopped", "plain"]);
-}
-
-#[test]
-fn policies_start_them_again() {
-    needs_containers!();
-    let cluster = Cluster::new("1");
-    cluster.keep("failing", &["--restart", "on-failure:2"], "echo run; exit 9");
-    cluster.until("failing", "it gave up", |all| all["state"] == "exited");
-    let all = cluster.inspect("failing");
-    assert_eq!((&all["restarts"], &all["exit_code"]), (&2.into(), &9.into()));
-    assert_eq!(cluster.good(&["logs", "failing"]), "run\nrun\nrun\n");
-    cluster.keep("good", &["--restart", "on-failure"], "exit 0");
-    cluster.until("good", "it stays ended", |all| all["state"] == "exited");
-    assert_eq!(cluster.inspect("good")["restarts"], 0);
-    cluster.keep("always", &["--restart", "always"], "exit 0");
-    cluster.until("always", "it came again", |all| all["restarts"].as_u64() > Some(1));
-    cluster.good(&["stop", "always"]);
-    assert_eq!(cluster.inspect("always")["state"], "exited");
-    // With --rm nothing is kept.
-    cluster.keep("brief", &["--rm"], "exit 0");
-    eventually("nothing is kept", || !cluster.good(&["ls", "-aq"]).contains("brief"));
-    cluster.end_removing(&["failing", "good", "always"]);
 }
 
 #[test]
@@ -680,4 +626,62 @@ fn a_detached_exec_outlives_its_command_and_its_daemon() {
         cluster.good(&["container", "rm", "web"]);
     }
     cluster.end();
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_detached_container_is_kept_until_it_is_removed() {
+        needs_containers!();
+        let cluster = Cluster::new("1");
+        cluster.keep("web", &["-l", "app=shop"], "echo out; echo err >&2; exit 3");
+        assert_eq!(cluster.good(&["wait", "web"]), "3\n");
+        let logs = cluster.0.output(&["logs", "web"]);
+        assert_eq!((logs.out.as_str(), logs.err.as_str()), ("out\n", "err\n"));
+        // docker's fingers: ls shows what runs, -a what was.
+        assert_eq!(cluster.0.output(&["ls", "--json"]).json(), serde_json::json!([]));
+        for words in [&["ls", "-a", "--json"][..], &["ps", "-a", "--json"], &["ls", "-aq"]] {
+            assert!(cluster.good(words).contains("web"), "{words:?}");
+        }
+        assert!(cluster.good(&["ls", "-a"]).contains("Exited (3)"));
+        let listed = cluster.0.output(&["ls", "--filter", "label=app=shop", "-a", "--json"]).json();
+        assert_eq!((&listed[0]["state"], &listed[0]["exit_code"]), (&"exited".into(), &3.into()));
+        assert_eq!(cluster.good(&["ls", "-q", "--filter", "exited=0"]), "");
+        let all = cluster.inspect("web");
+        assert_eq!(all["program"]["arguments"][0], "sh");
+        assert_eq!(all["labels"]["app"], "shop");
+        // The name stays taken.
+        cluster.complains(&["run", "--name", "web", "--", "true"], &["web", "dvs rm web"]);
+        cluster.complains(&["run", "-d", "--name", "web", "--", "true"], &["web", "dvs rm web"]);
+        cluster.complains(&["exec", "web", "--", "true"], &["is not running", "dvs start web"]);
+        cluster.complains(&["attach", "web"], &["is not running", "dvs start web"]);
+        cluster.complains(&["kill", "web"], &["is not running"]);
+        assert_eq!(cluster.good(&["rm", "web"]), "web\n");
+        cluster.complains(&["logs", "web"], &["web", "dvs ls -a"]);
+        cluster.complains(&["rm", "web"], &["web"]);
+        cluster.end();
+    }
+
+    #[test]
+    fn policies_start_them_again() {
+        needs_containers!();
+        let cluster = Cluster::new("1");
+        cluster.keep("failing", &["--restart", "on-failure:2"], "echo run; exit 9");
+        cluster.until("failing", "it gave up", |all| all["state"] == "exited");
+        let all = cluster.inspect("failing");
+        assert_eq!((&all["restarts"], &all["exit_code"]), (&2.into(), &9.into()));
+        assert_eq!(cluster.good(&["logs", "failing"]), "run\nrun\nrun\n");
+        cluster.keep("good", &["--restart", "on-failure"], "exit 0");
+        cluster.until("good", "it stays ended", |all| all["state"] == "exited");
+        assert_eq!(cluster.inspect("good")["restarts"], 0);
+        cluster.keep("always", &["--restart", "always"], "exit 0");
+        cluster.until("always", "it came again", |all| all["restarts"].as_u64() > Some(1));
+        cluster.good(&["stop", "always"]);
+        assert_eq!(cluster.inspect("always")["state"], "exited");
+        // With --rm nothing is kept.
+        cluster.keep("brief", &["--rm"], "exit 0");
+        eventually("nothing is kept", || !cluster.good(&["ls", "-aq"]).contains("brief"));
+        cluster.end_removing(&["failing", "good", "always"]);
+    }
 }

@@ -1,6 +1,6 @@
 //! Running containers that grow and shrink.
 
-use crate::hosts::{all_linked, needs_hosts};
+use crate::cluster::hosts::{all_linked, needs_hosts};
 use crate::world::cluster::Cluster;
 use crate::world::net::{self, Net};
 use crate::world::{REBUILD, World, eventually, finish, serving_shims, wait};
@@ -97,29 +97,6 @@ fn a_container_on_all_nodes_takes_in_nodes_that_join_or_come_back() {
         await_nodes(&cluster, "n1,n2,n3");
         assert_eq!(run_clients(&cluster, 2), ranges);
     }
-    end(cluster);
-}
-
-#[test]
-fn update_resizes_a_container_and_is_remembered() {
-    needs_python!();
-    let cluster = cluster("3");
-    start_servers(&cluster, &["--nodes", "1:2"]);
-    assert_eq!(nodes(&cluster), "n1");
-    assert_eq!(resize(&cluster, &["--nodes", "3"]), "n1,n2,n3");
-    assert_eq!(run_clients(&cluster, 2).len(), 2);
-    shell(&cluster, "for n in 1 2; do sh -c \"echo $n > /tmp/$n\"; done");
-    // The next daemons take the grown container over.
-    ["n1", "n3"].into_iter().for_each(|node| cluster.0.kill_daemon_of(node));
-    assert_eq!(resize(&cluster, &["--nodes", "1"]), "n1");
-    assert_eq!(shell(&cluster, "cat /tmp/1 /tmp/2"), "1\n2\n");
-    let serves = |node| !serving_shims(&cluster.0.run_folder(), node).is_empty();
-    assert_eq!(["n1", "n2", "n3"].map(serves), [true, false, false]);
-    assert_eq!(resize(&cluster, &["--nodes", "all", "--on", "n1,n3"]), "n1,n3");
-    let events = cluster.good(&["events", "--since", "1h", "--until", "0s"]);
-    assert_eq!([" grow ", " shrink "].map(|it| events.matches(it).count()), [1, 2], "{events}");
-    cluster.good(&["restart", "-t", "0", "it"]);
-    assert_eq!(nodes(&cluster), "n1,n3");
     end(cluster);
 }
 
@@ -278,70 +255,6 @@ fn what_a_node_has_sent_stays_readable_after_it_leaves() {
 }
 
 #[test]
-fn builds_go_on_while_nodes_join_and_leave() {
-    needs_containers!();
-    let cluster = cluster("3");
-    let run = ["run", "--name", "it", "--nodes", "2", "--place", "spread", "sh", "-c", REBUILD];
-    let command = cluster.begin(&[&run[..], &["sh", "3"]].concat());
-    for count in ["3", "1", "3"] {
-        cluster.0.builds_on();
-        cluster.good(&["update", "--nodes", count, "it"]);
-    }
-    cluster.0.finish_builds(command);
-    cluster.end();
-}
-
-#[test]
-fn hosts_join_and_are_drained_from_any_host() {
-    needs_hosts!();
-    needs_python!();
-    let world = World::new();
-    let net = Net::new(&world, 3);
-    let join = |host| {
-        let token = net.output(1, &["node", "token"]).good().to_owned();
-        net.output_of(host, &["node", "join", "--token-file", "-"], &token).good();
-    };
-    let await_nodes = |wanted: &[&str]| {
-        let nodes = || net.output(1, &["ls", "--json"]).json()[0]["nodes"].clone();
-        eventually("the container has its nodes", || nodes() == serde_json::json!(wanted));
-    };
-    net.output(1, &["node", "start", "--listen", &Net::address(1)]).good();
-    fs::write(world.work().join("guest.py"), GUEST).unwrap();
-    let script =
-        ": > started; until [ -e go ]; do sleep 0.05; done; python3 guest.py fork; echo $?";
-    let mut run =
-        net.dvs(1, &["run", "--name", "it", "-n", "1:2", "--place", "spread", "sh", "-c", script]);
-    let command = run.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    eventually("it runs", || world.work().join("started").exists());
-    net.output(1, &["update", "--nodes", "all", "it"]).good();
-    join(2);
-    await_nodes(&["n1", "n2"]);
-    // A program on the second host, which is then drained from the third.
-    fs::write(world.work().join("go"), "").unwrap();
-    eventually("the program runs", || world.work().join("ready").exists());
-    join(3);
-    await_nodes(&["n1", "n2", "n3"]);
-    all_linked(&net, &[3], &["n1", "n2", "n3"]);
-    net.output(3, &["node", "drain", "--migrate", "--wait", "n2"]).good();
-    net.kill_all(2);
-    net.output(2, &["node", "start"]).good();
-    all_linked(&net, &[1, 2], &["n1", "n2", "n3"]);
-    await_nodes(&["n1", "n3"]);
-    net.output(2, &["node", "resume", "n2"]).good();
-    await_nodes(&["n1", "n2", "n3"]);
-    // A host that crashes and comes back. The program has returned to the home.
-    net.kill_all(3);
-    net.output(3, &["node", "start"]).good();
-    eventually("it has a new part", || !serving_shims(&net.run_folder(3), "n3").is_empty());
-    await_nodes(&["n1", "n2", "n3"]);
-    fs::write(world.work().join("stop"), "").unwrap();
-    let ran = wait(command);
-    assert_eq!((ran.code, ran.out.as_str()), (0, "0\n"), "{ran:?}");
-    assert!(ran.err.lines().count() == 1 && ran.err.contains("node n3 was lost"), "{ran:?}");
-    net.end();
-}
-
-#[test]
 fn the_example_runs() {
     needs_python!();
     let world = World::new();
@@ -375,4 +288,103 @@ fn a_node_that_leaves_gives_its_blocks_back() {
 fn a_hundred_rounds_of_joining_and_leaving_exhaust_nothing() {
     needs_containers!();
     join_and_leave(100);
+}
+
+mod claims {
+    use super::*;
+
+    #[test]
+    fn builds_go_on_while_nodes_join_and_leave() {
+        needs_containers!();
+        let cluster = cluster("3");
+        let run = ["run", "--name", "it", "--nodes", "2", "--place", "spread", "sh", "-c", REBUILD];
+        let command = cluster.begin(&[&run[..], &["sh", "3"]].concat());
+        for count in ["3", "1", "3"] {
+            cluster.0.builds_on();
+            cluster.good(&["update", "--nodes", count, "it"]);
+        }
+        cluster.0.finish_builds(command);
+        cluster.end();
+    }
+}
+
+mod cluster {
+    use super::*;
+
+    #[test]
+    fn hosts_join_and_are_drained_from_any_host() {
+        needs_hosts!();
+        needs_python!();
+        let world = World::new();
+        let net = Net::new(&world, 3);
+        let join = |host| {
+            let token = net.output(1, &["node", "token"]).good().to_owned();
+            net.output_of(host, &["node", "join", "--token-file", "-"], &token).good();
+        };
+        let await_nodes = |wanted: &[&str]| {
+            let nodes = || net.output(1, &["ls", "--json"]).json()[0]["nodes"].clone();
+            eventually("the container has its nodes", || nodes() == serde_json::json!(wanted));
+        };
+        net.output(1, &["node", "start", "--listen", &Net::address(1)]).good();
+        fs::write(world.work().join("guest.py"), GUEST).unwrap();
+        let script =
+            ": > started; until [ -e go ]; do sleep 0.05; done; python3 guest.py fork; echo $?";
+        let mut run = net
+            .dvs(1, &["run", "--name", "it", "-n", "1:2", "--place", "spread", "sh", "-c", script]);
+        let command = run.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        eventually("it runs", || world.work().join("started").exists());
+        net.output(1, &["update", "--nodes", "all", "it"]).good();
+        join(2);
+        await_nodes(&["n1", "n2"]);
+        // A program on the second host, which is then drained from the third.
+        fs::write(world.work().join("go"), "").unwrap();
+        eventually("the program runs", || world.work().join("ready").exists());
+        join(3);
+        await_nodes(&["n1", "n2", "n3"]);
+        all_linked(&net, &[3], &["n1", "n2", "n3"]);
+        net.output(3, &["node", "drain", "--migrate", "--wait", "n2"]).good();
+        net.kill_all(2);
+        net.output(2, &["node", "start"]).good();
+        all_linked(&net, &[1, 2], &["n1", "n2", "n3"]);
+        await_nodes(&["n1", "n3"]);
+        net.output(2, &["node", "resume", "n2"]).good();
+        await_nodes(&["n1", "n2", "n3"]);
+        // A host that crashes and comes back. The program has returned to the home.
+        net.kill_all(3);
+        net.output(3, &["node", "start"]).good();
+        eventually("it has a new part", || !serving_shims(&net.run_folder(3), "n3").is_empty());
+        await_nodes(&["n1", "n2", "n3"]);
+        fs::write(world.work().join("stop"), "").unwrap();
+        let ran = wait(command);
+        assert_eq!((ran.code, ran.out.as_str()), (0, "0\n"), "{ran:?}");
+        assert!(ran.err.lines().count() == 1 && ran.err.contains("node n3 was lost"), "{ran:?}");
+        net.end();
+    }
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn update_resizes_a_container_and_is_remembered() {
+        needs_python!();
+        let cluster = cluster("3");
+        start_servers(&cluster, &["--nodes", "1:2"]);
+        assert_eq!(nodes(&cluster), "n1");
+        assert_eq!(resize(&cluster, &["--nodes", "3"]), "n1,n2,n3");
+        assert_eq!(run_clients(&cluster, 2).len(), 2);
+        shell(&cluster, "for n in 1 2; do sh -c \"echo $n > /tmp/$n\"; done");
+        // The next daemons take the grown container over.
+        ["n1", "n3"].into_iter().for_each(|node| cluster.0.kill_daemon_of(node));
+        assert_eq!(resize(&cluster, &["--nodes", "1"]), "n1");
+        assert_eq!(shell(&cluster, "cat /tmp/1 /tmp/2"), "1\n2\n");
+        let serves = |node| !serving_shims(&cluster.0.run_folder(), node).is_empty();
+        assert_eq!(["n1", "n2", "n3"].map(serves), [true, false, false]);
+        assert_eq!(resize(&cluster, &["--nodes", "all", "--on", "n1,n3"]), "n1,n3");
+        let events = cluster.good(&["events", "--since", "1h", "--until", "0s"]);
+        assert_eq!([" grow ", " shrink "].map(|it| events.matches(it).count()), [1, 2], "{events}");
+        cluster.good(&["restart", "-t", "0", "it"]);
+        assert_eq!(nodes(&cluster), "n1,n3");
+        end(cluster);
+    }
 }

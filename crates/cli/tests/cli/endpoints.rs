@@ -40,38 +40,42 @@ fn programs_attach_again_when_their_daemon_was_killed() {
     world.nothing_left();
 }
 
-#[test]
-fn programs_on_two_nodes_and_on_the_host_share_a_counter() {
-    needs_containers!();
-    let world = World::new();
-    if !counter(&world) {
-        return;
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn programs_on_two_nodes_and_on_the_host_share_a_counter() {
+        needs_containers!();
+        let world = World::new();
+        if !counter(&world) {
+            return;
+        }
+        world.output(&["node", "start", "--count", "2"]).good();
+        let serve = ["run", "-d", "--name", "counter", "--nodes", "2", "--place", "spread", "--"];
+        let script = "./counter /dev/dvk serve & exec sleep 1000";
+        world.output(&[&serve[..], &["sh", "-c", script]].concat()).good();
+        eventually("the server is up", || world.output(&["logs", "counter"]).out.contains("ready"));
+        // Each program of the shell is placed on the next node.
+        let program = world.work().join("counter").display().to_string();
+        let clients = format!("for i in 1 2 3 4; do {program} /dev/dvk add 50; done | tail -n 1");
+        assert_eq!(world.output(&["exec", "counter", "sh", "-c", &clients]).good(), "200\n");
+        let nodes = std::fs::read_dir(world.run_folder().join("nodes")).unwrap();
+        let sockets = nodes.flatten().flat_map(|node| std::fs::read_dir(node.path())).flatten();
+        let sockets: Vec<_> = sockets
+            .flatten()
+            .map(|entry| entry.path())
+            .filter(|path| {
+                path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("dvk-"))
+            })
+            .collect();
+        assert_eq!(sockets.len(), 2, "one of each node: {sockets:?}");
+        for (socket, wanted) in sockets.iter().zip(["201\n", "202\n"]) {
+            let mut client = Command::new(world.work().join("counter"));
+            client.arg(socket).args(["add", "1"]).stdin(Stdio::null());
+            assert_eq!(finish(client).good(), wanted);
+        }
+        world.output(&["rm", "-f", "counter"]).good();
+        world.output(&["node", "stop", "--all", "--force"]).good();
+        world.nothing_left();
     }
-    world.output(&["node", "start", "--count", "2"]).good();
-    let serve = ["run", "-d", "--name", "counter", "--nodes", "2", "--place", "spread", "--"];
-    let script = "./counter /dev/dvk serve & exec sleep 1000";
-    world.output(&[&serve[..], &["sh", "-c", script]].concat()).good();
-    eventually("the server is up", || world.output(&["logs", "counter"]).out.contains("ready"));
-    // Each program of the shell is placed on the next node.
-    let program = world.work().join("counter").display().to_string();
-    let clients = format!("for i in 1 2 3 4; do {program} /dev/dvk add 50; done | tail -n 1");
-    assert_eq!(world.output(&["exec", "counter", "sh", "-c", &clients]).good(), "200\n");
-    let nodes = std::fs::read_dir(world.run_folder().join("nodes")).unwrap();
-    let sockets = nodes.flatten().flat_map(|node| std::fs::read_dir(node.path())).flatten();
-    let sockets: Vec<_> = sockets
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| {
-            path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("dvk-"))
-        })
-        .collect();
-    assert_eq!(sockets.len(), 2, "one of each node: {sockets:?}");
-    for (socket, wanted) in sockets.iter().zip(["201\n", "202\n"]) {
-        let mut client = Command::new(world.work().join("counter"));
-        client.arg(socket).args(["add", "1"]).stdin(Stdio::null());
-        assert_eq!(finish(client).good(), wanted);
-    }
-    world.output(&["rm", "-f", "counter"]).good();
-    world.output(&["node", "stop", "--all", "--force"]).good();
-    world.nothing_left();
 }

@@ -82,21 +82,6 @@ fn the_daemon_is_killed() {
 }
 
 #[test]
-fn the_next_command_removes_the_cgroups_of_a_keeper_that_was_killed_with_its_daemon() {
-    needs_containers!();
-    let world = World::with_file_server();
-    let (child, output) = start(&world, &["--pids", "100", "--", "sh", "-c", LOADED]);
-    let daemon = daemon(&world, "n1");
-    let keeper = children(daemon, "dvs-keeper")[0];
-    process::kill(daemon, libc::SIGSTOP).unwrap();
-    kill(keeper);
-    kill(daemon);
-    assert_eq!(ended(child, output).code, 125);
-    world.run(&["--", "true"]).good();
-    world.nothing_left();
-}
-
-#[test]
 fn the_next_command_frees_a_daemon_that_was_killed_with_its_keeper_and_has_files_of_its_tree() {
     needs_containers!();
     if process::effective_ids().0 != 0 {
@@ -434,4 +419,24 @@ fn a_node_that_hangs_holds_nobody_up_for_ever_and_does_not_come_back() {
     assert!(written && ran.code == 0 && ran.err.contains("node n2 was lost"), "{ran:?}");
     assert!(!world.work().join("seen").exists(), "its programs have ended with it: {ran:?}");
     world.nothing_left();
+}
+
+/// Any dvs command removes the cgroups of dead keepers, so this proves something only when it runs alone.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn the_next_command_removes_the_cgroups_of_a_keeper_that_was_killed_with_its_daemon() {
+        needs_containers!();
+        let world = World::with_file_server();
+        let (child, output) = start(&world, &["--pids", "100", "--", "sh", "-c", LOADED]);
+        let daemon = daemon(&world, "n1");
+        let keeper = children(daemon, "dvs-keeper")[0];
+        process::kill(daemon, libc::SIGSTOP).unwrap();
+        kill(keeper);
+        kill(daemon);
+        assert_eq!(ended(child, output).code, 125);
+        world.run(&["--", "true"]).good();
+        world.nothing_left();
+    }
 }

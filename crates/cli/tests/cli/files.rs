@@ -104,11 +104,22 @@ fn what_the_host_adds_is_soon_listed_however_often_the_folder_was_before() {
     world.nothing_left();
 }
 
-#[test]
-fn an_unlock_gets_through_however_many_wait() {
-    needs_containers!();
-    let world = World::with_file_server();
-    let script = r#"ulimit -n 2048; python3 -c 'import errno, fcntl, queue, threading
+mod cluster {
+    #[test]
+    fn every_way_to_sync_or_append_is_honoured() {
+        crate::world::scenario::scenario(&["../storage/flags"]);
+    }
+}
+
+/// A thousand lock waiters need the whole machine to finish within a command's time limit.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn an_unlock_gets_through_however_many_wait() {
+        needs_containers!();
+        let world = World::with_file_server();
+        let script = r#"ulimit -n 2048; python3 -c 'import errno, fcntl, queue, threading
 held, ends = open("lock", "w"), queue.Queue()
 fcntl.flock(held, fcntl.LOCK_EX)
 def wait(file):
@@ -119,12 +130,8 @@ for file in [open("lock") for _ in range(1025)]: threading.Thread(target=wait, a
 print(ends.get())
 held.close()
 print({ends.get() for _ in range(1024)})'; exit"#;
-    let ran = world.run(&[&SPREAD[..], &["--", "sh", "-c", script]].concat());
-    assert_eq!(ran.good(), "ENOLCK\n{None}\n");
-    world.nothing_left();
-}
-
-#[test]
-fn every_way_to_sync_or_append_is_honoured() {
-    crate::images::scenario(&["../storage/flags"]);
+        let ran = world.run(&[&SPREAD[..], &["--", "sh", "-c", script]].concat());
+        assert_eq!(ran.good(), "ENOLCK\n{None}\n");
+        world.nothing_left();
+    }
 }

@@ -114,7 +114,7 @@ config rm     | site                | site      | "removed":["site"]  | nothing 
 lock          | door echo inside    | inside    | -                   | --ttl 0 door true | time to live
 node stop     | --all               | n2        | ["n1","n2"]         | nobody         | nobody
 "#;
-/// They need a terminal (`detached.rs`, `terminals.rs`), other hosts (`hosts.rs`, `consensus`, `ssh.rs`), or a registry or a
+/// They need a terminal (`detached.rs`, `terminals.rs`), other hosts (`cluster`), or a registry or a
 /// runnable image (`images.rs`), or a client (`web.rs`, `docker.rs`).
 const ELSEWHERE: [&str; 18] = [
     "web",
@@ -144,64 +144,69 @@ fn rows() -> impl Iterator<Item = [&'static str; 6]> {
         .map(|row| row.split('|').map(str::trim).collect::<Vec<_>>().try_into().unwrap())
 }
 
-#[test]
-fn every_command_has_its_three_forms() {
-    needs_containers!();
-    for as_json in [false, true] {
-        let world = World::new();
-        fs::write(world.work().join("main"), "exec sleep 1000").unwrap();
-        fs::write(world.work().join("talk"), "echo said; exec sleep 1000").unwrap();
-        let project = "{name: shop, services: {a: {command: sh main}, b: {command: sh main}}}";
-        fs::write(world.work().join("dvs.yaml"), project).unwrap();
-        fs::write(world.work().join("Dockerfile"), "FROM scratch\nCOPY main /").unwrap();
-        for [command, good, text, json, bad, error] in rows() {
-            let run = |arguments: &str| {
-                let line = format!("{command} {arguments}");
-                println!("dvs {line}");
-                world.output(&line.split_whitespace().collect::<Vec<_>>())
-            };
-            run(bad).complains(125, &[error]);
-            if as_json && json != "-" {
-                let ran = run(&format!("--json {good}"));
-                let values =
-                    serde_json::Deserializer::from_str(ran.good()).into_iter::<serde_json::Value>();
-                let compact: String = values.map(|value| value.unwrap().to_string()).collect();
-                assert!(compact.contains(json), "{json} in {compact}");
-            } else {
-                let ran = run(good);
-                assert!(ran.good().contains(text), "{text} in {ran:?}");
-            }
-        }
-        fs::remove_dir_all(world.state_folder().join("images")).unwrap();
-        fs::remove_file(world.state_folder().join("keys-n1")).unwrap();
-        fs::remove_dir_all(world.state_folder().join("secret-keys-1")).unwrap();
-        world.nothing_left();
-    }
-}
+mod smoke {
+    use super::*;
 
-#[test]
-fn no_command_is_left_out() {
-    let world = World::new();
-    world.output(&["man", "."]).good();
-    let command = |page: &String| {
-        Some(page.rsplit_once("/dvs-")?.1.strip_suffix(".1")?.replace('-', " "))
-            .filter(|it| !it.contains('/'))
-    };
-    let pages: Vec<String> =
-        crate::world::files(&world.work()).iter().filter_map(command).collect();
-    let is_group = |page: &str| pages.iter().any(|other| other.starts_with(&format!("{page} ")));
-    let commands: BTreeSet<&str> = pages
-        .iter()
-        .map(String::as_str)
-        .filter(|page| !is_group(page))
-        // The other verbs share their grammar and code with the short spelling.
-        .filter(|page| {
-            page.strip_prefix("container ").is_none_or(|verb| ["ls", "prune"].contains(&verb))
-        })
-        .filter(|page| {
-            page.strip_prefix("image ")
-                .is_none_or(|verb| ["ls", "rm", "inspect", "prune"].contains(&verb))
-        })
-        .collect();
-    assert_eq!(commands, rows().map(|row| row[0]).chain(ELSEWHERE).collect());
+    #[test]
+    fn every_command_has_its_three_forms() {
+        needs_containers!();
+        for as_json in [false, true] {
+            let world = World::new();
+            fs::write(world.work().join("main"), "exec sleep 1000").unwrap();
+            fs::write(world.work().join("talk"), "echo said; exec sleep 1000").unwrap();
+            let project = "{name: shop, services: {a: {command: sh main}, b: {command: sh main}}}";
+            fs::write(world.work().join("dvs.yaml"), project).unwrap();
+            fs::write(world.work().join("Dockerfile"), "FROM scratch\nCOPY main /").unwrap();
+            for [command, good, text, json, bad, error] in rows() {
+                let run = |arguments: &str| {
+                    let line = format!("{command} {arguments}");
+                    println!("dvs {line}");
+                    world.output(&line.split_whitespace().collect::<Vec<_>>())
+                };
+                run(bad).complains(125, &[error]);
+                if as_json && json != "-" {
+                    let ran = run(&format!("--json {good}"));
+                    let values = serde_json::Deserializer::from_str(ran.good())
+                        .into_iter::<serde_json::Value>();
+                    let compact: String = values.map(|value| value.unwrap().to_string()).collect();
+                    assert!(compact.contains(json), "{json} in {compact}");
+                } else {
+                    let ran = run(good);
+                    assert!(ran.good().contains(text), "{text} in {ran:?}");
+                }
+            }
+            fs::remove_dir_all(world.state_folder().join("images")).unwrap();
+            fs::remove_file(world.state_folder().join("keys-n1")).unwrap();
+            fs::remove_dir_all(world.state_folder().join("secret-keys-1")).unwrap();
+            world.nothing_left();
+        }
+    }
+
+    #[test]
+    fn no_command_is_left_out() {
+        let world = World::new();
+        world.output(&["man", "."]).good();
+        let command = |page: &String| {
+            Some(page.rsplit_once("/dvs-")?.1.strip_suffix(".1")?.replace('-', " "))
+                .filter(|it| !it.contains('/'))
+        };
+        let pages: Vec<String> =
+            crate::world::files(&world.work()).iter().filter_map(command).collect();
+        let is_group =
+            |page: &str| pages.iter().any(|other| other.starts_with(&format!("{page} ")));
+        let commands: BTreeSet<&str> = pages
+            .iter()
+            .map(String::as_str)
+            .filter(|page| !is_group(page))
+            // The other verbs share their grammar and code with the short spelling.
+            .filter(|page| {
+                page.strip_prefix("container ").is_none_or(|verb| ["ls", "prune"].contains(&verb))
+            })
+            .filter(|page| {
+                page.strip_prefix("image ")
+                    .is_none_or(|verb| ["ls", "rm", "inspect", "prune"].contains(&verb))
+            })
+            .collect();
+        assert_eq!(commands, rows().map(|row| row[0]).chain(ELSEWHERE).collect());
+    }
 }

@@ -1,25 +1,6 @@
 //! OCI images. The scenarios are the scripts in `tests/images`, which drive registries and other image tools.
 
-use crate::world::World;
-use std::fs::{self, File};
-use std::process::{Command, Stdio};
-
-pub(crate) fn scenario(words: &[&str]) {
-    needs_python!();
-    let world = World::new();
-    // A pipe would stay open as long as any process that a failed scenario has left.
-    let path = world.work().join("output");
-    let log = File::create(&path).unwrap();
-    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/images/run"));
-    command.args(words).env("DVS_BIN", env!("CARGO_BIN_EXE_dvs")).stdin(Stdio::null());
-    let status = command.stdout(log.try_clone().unwrap()).stderr(log).status().unwrap();
-    let output = fs::read_to_string(path).unwrap();
-    if output.starts_with("SKIPPED") {
-        return print!("{output}");
-    }
-    assert!(status.success() && output.lines().any(|line| line == "passed"), "{output}");
-    world.nothing_left();
-}
+use crate::world::scenario::scenario;
 
 #[test]
 fn images_pass_between_dvs_and_other_tools() {
@@ -77,26 +58,71 @@ fn a_host_socket_is_mounted_rootless() {
 }
 
 #[test]
-fn dockerfiles_are_built() {
-    scenario(&["building"]);
-}
-
-#[test]
 fn dockerfiles_are_built_rootless() {
     scenario(&["building", "rootless"]);
 }
 
-#[test]
-fn dockerfiles_give_the_images_of_buildkit() {
-    scenario(&["buildkit"]);
+mod claims {
+    use super::*;
+
+    #[test]
+    fn dockerfiles_are_built() {
+        scenario(&["building"]);
+    }
+
+    #[test]
+    fn a_project_of_images_runs_on_three_hosts() {
+        scenario(&["project"]);
+    }
 }
 
-#[test]
-fn a_project_of_images_runs_on_three_hosts() {
-    scenario(&["project"]);
+mod cluster {
+    use super::*;
+
+    #[test]
+    fn a_rootless_project_of_images_runs_on_three_hosts() {
+        scenario(&["project", "rootless"]);
+    }
 }
 
-#[test]
-fn a_rootless_project_of_images_runs_on_three_hosts() {
-    scenario(&["project", "rootless"]);
+mod long {
+    use super::*;
+
+    #[test]
+    fn dockerfiles_give_the_images_of_buildkit() {
+        scenario(&["buildkit"]);
+    }
+}
+
+mod smoke {
+    use crate::world::{World, finish};
+    use std::fs;
+    use std::process::Command;
+
+    #[test]
+    fn an_image_is_built_and_runs() {
+        needs_containers!();
+        let world = World::new();
+        let mut compile = Command::new("cc");
+        compile.args([
+            "-Os",
+            "-static",
+            "-nostdlib",
+            "-fno-builtin",
+            "-fno-stack-protector",
+            "-o",
+            "box",
+        ]);
+        compile
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/compat/box.c"))
+            .current_dir(world.work());
+        finish(compile).good();
+        let dockerfile = r#"FROM scratch
+            COPY box /
+            RUN ["/box", "put", "/greeting", "hello"]
+            CMD ["/box", "cat", "/greeting"]"#;
+        fs::write(world.work().join("Dockerfile"), dockerfile).unwrap();
+        world.output(&["build", "-q", "-t", "app", "."]).good();
+        assert_eq!(world.run(&["--pull", "never", "--image", "app"]).good(), "hello\n");
+    }
 }

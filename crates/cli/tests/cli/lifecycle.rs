@@ -87,24 +87,6 @@ fn nothing_stays_frozen_of_a_container_that_cannot_be_taken_over() {
 }
 
 #[test]
-fn nothing_stays_frozen_of_a_container_whose_keeper_was_killed() {
-    needs_cgroups!();
-    let cluster = Cluster::new("1");
-    let seconds = process::id().to_string();
-    cluster.keep_it(&["-m", "100m"], &format!("up; exec sleep {seconds}"));
-    let mut program = None;
-    eventually("it sleeps", || {
-        program = crate::world::process_with(&seconds);
-        program.is_some()
-    });
-    cluster.good(&["pause", "it"]);
-    let parent = |pid| TaskStat::read(pid).unwrap().parent;
-    let keeper = parent(parent(program.unwrap().cast_unsigned()));
-    process::kill(keeper.cast_signed(), libc::SIGKILL).unwrap();
-    cluster.end_removing_it();
-}
-
-#[test]
 fn the_last_wish_counts_during_a_restart() {
     needs_containers!();
     let cluster = Cluster::new("1");
@@ -406,4 +388,27 @@ fn a_container_that_opens_all_it_can_leaves_descriptors_to_the_others() {
     cluster.good(&["exec", "other", "bash", "-c", modest]);
     cluster.good(&["rm", "-f", "other"]);
     cluster.end_removing_it();
+}
+
+/// This leaves a dead keeper's cgroups for 20 s, which other tests would report as their own leak.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn nothing_stays_frozen_of_a_container_whose_keeper_was_killed() {
+        needs_cgroups!();
+        let cluster = Cluster::new("1");
+        let seconds = process::id().to_string();
+        cluster.keep_it(&["-m", "100m"], &format!("up; exec sleep {seconds}"));
+        let mut program = None;
+        eventually("it sleeps", || {
+            program = crate::world::process_with(&seconds);
+            program.is_some()
+        });
+        cluster.good(&["pause", "it"]);
+        let parent = |pid| TaskStat::read(pid).unwrap().parent;
+        let keeper = parent(parent(program.unwrap().cast_unsigned()));
+        process::kill(keeper.cast_signed(), libc::SIGKILL).unwrap();
+        cluster.end_removing_it();
+    }
 }

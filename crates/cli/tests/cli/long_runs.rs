@@ -47,16 +47,6 @@ fn what_one_node_removes_no_other_keeps() {
 }
 
 #[test]
-fn removed_fifos_are_let_go_but_for_the_last_few() {
-    needs_containers!();
-    let world = World::new();
-    let script = "for i in {1..300}; do mkfifo f$i; cat f$i & cp /dev/null f$i; wait; rm f$i; done";
-    after(&world, script, || {
-        crate::world::eventually("few are kept", || orphans(&world).len() < 150);
-    });
-}
-
-#[test]
 fn a_new_directory_keeps_the_name_of_one_that_is_let_go() {
     needs_containers!();
     let script = r#"for job in {1..8}; do python3 -c 'import os, random, subprocess, time
@@ -78,4 +68,20 @@ fd = os.open(".", os.O_TMPFILE | os.O_WRONLY, 0o755); os.write(fd, b"#!/bin/sh")
 os.link(str(fd), "named", src_dir_fd=os.open("/proc/self/fd", 0))'"##;
     let runs = || std::process::Command::new(world.work().join("named")).status().is_ok();
     after(&world, script, || crate::world::eventually("nobody has it open for writing", runs));
+}
+
+/// This keeps a CPU busy for a third of its time limit.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn removed_fifos_are_let_go_but_for_the_last_few() {
+        needs_containers!();
+        let world = World::new();
+        let script =
+            "for i in {1..300}; do mkfifo f$i; cat f$i & cp /dev/null f$i; wait; rm f$i; done";
+        after(&world, script, || {
+            crate::world::eventually("few are kept", || orphans(&world).len() < 150);
+        });
+    }
 }

@@ -3,9 +3,9 @@
 #[macro_use]
 mod world;
 
+mod cluster;
 mod commands;
 mod compat;
-mod consensus;
 mod content_cache;
 mod datagrams;
 mod deploys;
@@ -14,12 +14,10 @@ mod docker;
 mod elasticity;
 mod endpoints;
 mod error_kinds;
-mod failover;
 mod faults;
 mod files;
 mod forms;
 mod guests;
-mod hosts;
 mod images;
 mod inherited_sockets;
 mod input;
@@ -39,14 +37,11 @@ mod restart;
 mod retry;
 mod rights;
 mod running;
-mod services;
 mod shims;
 mod shortages;
 mod slow_nodes;
 mod snapshots;
-mod ssh;
 mod stalls;
 mod terminals;
 mod view;
-mod volumes;
 mod web;

@@ -30,18 +30,6 @@ fn scripts(world: &World) {
 const SPREAD: [&str; 6] = ["--nodes", "3", "--place", "spread", "--network", "dc"];
 
 #[test]
-fn the_example_of_the_issue_works() {
-    needs_python!();
-    let world = World::new();
-    scripts(&world);
-    let script = "python3 server.py 8000 hello & until [ -e port ]; do sleep 0.02; done\n\
-                  for i in 1 2 3; do python3 client.py 8000; done; kill %1; wait";
-    let ran = world.run(&[&SPREAD[..], &["--", "bash", "-c", script]].concat());
-    assert_eq!((ran.code, ran.out.as_str()), (0, "hello\nhello\nhello\n"), "{ran:?}");
-    world.nothing_left();
-}
-
-#[test]
 fn two_containers_do_not_see_each_other_nor_the_host() {
     needs_python!();
     let world = World::new();
@@ -69,36 +57,6 @@ fn two_containers_do_not_see_each_other_nor_the_host() {
         assert_eq!((ran.code, ran.out), (0, format!("{name}\nConnection refused\n")));
     }
     world.nothing_left();
-}
-
-#[test]
-fn containers_of_a_named_network_find_each_other_by_name() {
-    needs_python!();
-    let cluster = Cluster::new("2");
-    let write = |name: &str, script: &str| fs::write(cluster.0.work().join(name), script).unwrap();
-    write("server.py", &SERVER.replace("'127.0.0.1'", "''"));
-    write("client.py", &CLIENT.replace("'127.0.0.1'", "sys.argv[2]"));
-    let spread = ["--nodes", "2", "--place", "spread"];
-    let serve = "python3 server.py 8000 hello; true";
-    let db = ["run", "-d", "--name", "db", "--network", "shop", "--network-alias", "store"];
-    cluster.good(&[&db[..], &spread, &["--", "sh", "-c", serve]].concat());
-    eventually("the server is there", || cluster.0.work().join("port").exists());
-    // The first program asks from the home, the second from another node.
-    let ask = "for name in db Store; do python3 client.py 8000 $name; done\n\
-               python3 client.py 8001 db; getent ahostsv4 db | head -1";
-    let web = [&["run", "--network", "shop"], &spread[..], &["--", "sh", "-c", ask]].concat();
-    let told = cluster.good(&web);
-    let address = told.strip_prefix("hello\nhello\nConnection refused\n").expect(&told);
-    let address = address.split(' ').next().unwrap();
-    assert!(address.starts_with("10.78."), "{told}");
-    // Who is in another one does not even reach the address.
-    let other = ["run", "--network", "other", "--", "python3", "client.py", "8000", address];
-    assert_eq!(cluster.good(&other), "No route to host\n");
-    let listed = cluster.0.output(&["network", "ls", "--json"]).json();
-    assert_eq!(listed, serde_json::json!([{ "network": "shop", "containers": ["db"] }]));
-    cluster.good(&["rm", "-f", "db"]);
-    cluster.good(&["node", "stop", "--all"]);
-    cluster.0.nothing_left();
 }
 
 #[test]
@@ -583,4 +541,51 @@ fn each_container_has_the_network_that_it_asks_for() {
     }
     world.output(&["node", "stop", "--all"]).good();
     world.nothing_left();
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn the_example_of_the_issue_works() {
+        needs_python!();
+        let world = World::new();
+        scripts(&world);
+        let script = "python3 server.py 8000 hello & until [ -e port ]; do sleep 0.02; done\n\
+                  for i in 1 2 3; do python3 client.py 8000; done; kill %1; wait";
+        let ran = world.run(&[&SPREAD[..], &["--", "bash", "-c", script]].concat());
+        assert_eq!((ran.code, ran.out.as_str()), (0, "hello\nhello\nhello\n"), "{ran:?}");
+        world.nothing_left();
+    }
+
+    #[test]
+    fn containers_of_a_named_network_find_each_other_by_name() {
+        needs_python!();
+        let cluster = Cluster::new("2");
+        let write =
+            |name: &str, script: &str| fs::write(cluster.0.work().join(name), script).unwrap();
+        write("server.py", &SERVER.replace("'127.0.0.1'", "''"));
+        write("client.py", &CLIENT.replace("'127.0.0.1'", "sys.argv[2]"));
+        let spread = ["--nodes", "2", "--place", "spread"];
+        let serve = "python3 server.py 8000 hello; true";
+        let db = ["run", "-d", "--name", "db", "--network", "shop", "--network-alias", "store"];
+        cluster.good(&[&db[..], &spread, &["--", "sh", "-c", serve]].concat());
+        eventually("the server is there", || cluster.0.work().join("port").exists());
+        // The first program asks from the home, the second from another node.
+        let ask = "for name in db Store; do python3 client.py 8000 $name; done\n\
+               python3 client.py 8001 db; getent ahostsv4 db | head -1";
+        let web = [&["run", "--network", "shop"], &spread[..], &["--", "sh", "-c", ask]].concat();
+        let told = cluster.good(&web);
+        let address = told.strip_prefix("hello\nhello\nConnection refused\n").expect(&told);
+        let address = address.split(' ').next().unwrap();
+        assert!(address.starts_with("10.78."), "{told}");
+        // Who is in another one does not even reach the address.
+        let other = ["run", "--network", "other", "--", "python3", "client.py", "8000", address];
+        assert_eq!(cluster.good(&other), "No route to host\n");
+        let listed = cluster.0.output(&["network", "ls", "--json"]).json();
+        assert_eq!(listed, serde_json::json!([{ "network": "shop", "containers": ["db"] }]));
+        cluster.good(&["rm", "-f", "db"]);
+        cluster.good(&["node", "stop", "--all"]);
+        cluster.0.nothing_left();
+    }
 }

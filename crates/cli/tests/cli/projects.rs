@@ -104,51 +104,6 @@ services:
 ";
 
 #[test]
-fn a_file_is_made_true() {
-    needs_containers!();
-    let world = World::new();
-    let path = world.work().join("dvs.yaml");
-    fs::write(&path, FILE).unwrap();
-    let before = world.output(&["diff"]);
-    assert_eq!(
-        (before.code, before.out.as_str()),
-        (1, "create work-db\ncreate work-web\n"),
-        "{before:?}"
-    );
-    let planned = world.output(&["diff", "--json"]);
-    let steps: serde_json::Value = serde_json::from_str(&planned.out).unwrap();
-    let create = |name: &str| json!({"container": name, "step": "create"});
-    assert_eq!((planned.code, steps), (1, json!([create("work-db"), create("work-web")])));
-    let up = world.output(&["up"]);
-    assert_eq!((up.code, up.out.as_str()), (0, "create work-db\ncreate work-web\n"), "{up:?}");
-    assert_eq!(world.output(&["diff"]).good(), "");
-    assert_eq!(world.output(&["up"]).good(), "keep work-db\nkeep work-web\n");
-    crate::world::eventually("it greets", || world.output(&["logs", "work-web"]).out == "hello\n");
-    let labels = world.output(&["inspect", "work-web"]).json()[0]["labels"].clone();
-    assert_eq!(labels["dvs.project"], "work");
-    let found = world.output(&["exec", "work-web", "--", "getent", "ahostsv4", "db"]);
-    assert!(found.good().starts_with("10.78."), "services find each other: {found:?}");
-    world.output(&["stop", "work-db"]).good();
-    assert_eq!(world.output(&["up"]).good(), "start work-db\nkeep work-web\n");
-    fs::write(&path, FILE.replace("hello", "changed")).unwrap();
-    assert_eq!(world.output(&["up"]).good(), "keep work-db\nreplace work-web\n");
-    crate::world::eventually("it changed", || {
-        world.output(&["logs", "work-web"]).out == "changed\n"
-    });
-    let fewer = FILE.split("  db:").next().unwrap().replace("depends_on: [db]", "");
-    fs::write(&path, fewer).unwrap();
-    let orphan = world.output(&["up"]);
-    assert!(orphan.code == 0 && orphan.err.contains("--remove-orphans"), "{orphan:?}");
-    let steps = world.output(&["up", "--remove-orphans", "--json"]).json();
-    assert!(steps.as_array().unwrap().contains(&json!({"container": "work-db", "step": "remove"})));
-    assert_eq!(world.output(&["down"]).good(), "remove work-web\n");
-    assert_eq!(world.output(&["ls", "-aq"]).good(), "");
-    assert_eq!(world.output(&["down"]).good(), "");
-    world.output(&["node", "stop", "--all"]).good();
-    world.nothing_left();
-}
-
-#[test]
 fn options_and_files_of_compose_users_work() {
     needs_containers!();
     let world = World::new();
@@ -391,15 +346,68 @@ fn the_busiest_are_on_top() {
     world.nothing_left();
 }
 
-#[test]
-fn manual_pages_are_written() {
-    let world = World::new();
-    let page = world.output(&["man"]).good().to_owned();
-    assert!(page.contains(".TH dvs") && page.contains("Exit codes"), "{page}");
-    let written = world.output(&["man", "pages"]).good().to_owned();
-    assert!(written.lines().count() > 30, "{written}");
-    let run = fs::read_to_string(world.work().join("pages/dvs-run.1")).unwrap();
-    assert!(run.contains("detach") && run.contains("dvs\\-run"), "{run}");
-    world.output(&["man", "/proc/pages"]).complains(125, &["/proc/pages"]);
-    world.nothing_left();
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_file_is_made_true() {
+        needs_containers!();
+        let world = World::new();
+        let path = world.work().join("dvs.yaml");
+        fs::write(&path, FILE).unwrap();
+        let before = world.output(&["diff"]);
+        assert_eq!(
+            (before.code, before.out.as_str()),
+            (1, "create work-db\ncreate work-web\n"),
+            "{before:?}"
+        );
+        let planned = world.output(&["diff", "--json"]);
+        let steps: serde_json::Value = serde_json::from_str(&planned.out).unwrap();
+        let create = |name: &str| json!({"container": name, "step": "create"});
+        assert_eq!((planned.code, steps), (1, json!([create("work-db"), create("work-web")])));
+        let up = world.output(&["up"]);
+        assert_eq!((up.code, up.out.as_str()), (0, "create work-db\ncreate work-web\n"), "{up:?}");
+        assert_eq!(world.output(&["diff"]).good(), "");
+        assert_eq!(world.output(&["up"]).good(), "keep work-db\nkeep work-web\n");
+        crate::world::eventually("it greets", || {
+            world.output(&["logs", "work-web"]).out == "hello\n"
+        });
+        let labels = world.output(&["inspect", "work-web"]).json()[0]["labels"].clone();
+        assert_eq!(labels["dvs.project"], "work");
+        let found = world.output(&["exec", "work-web", "--", "getent", "ahostsv4", "db"]);
+        assert!(found.good().starts_with("10.78."), "services find each other: {found:?}");
+        world.output(&["stop", "work-db"]).good();
+        assert_eq!(world.output(&["up"]).good(), "start work-db\nkeep work-web\n");
+        fs::write(&path, FILE.replace("hello", "changed")).unwrap();
+        assert_eq!(world.output(&["up"]).good(), "keep work-db\nreplace work-web\n");
+        crate::world::eventually("it changed", || {
+            world.output(&["logs", "work-web"]).out == "changed\n"
+        });
+        let fewer = FILE.split("  db:").next().unwrap().replace("depends_on: [db]", "");
+        fs::write(&path, fewer).unwrap();
+        let orphan = world.output(&["up"]);
+        assert!(orphan.code == 0 && orphan.err.contains("--remove-orphans"), "{orphan:?}");
+        let steps = world.output(&["up", "--remove-orphans", "--json"]).json();
+        assert!(
+            steps.as_array().unwrap().contains(&json!({"container": "work-db", "step": "remove"}))
+        );
+        assert_eq!(world.output(&["down"]).good(), "remove work-web\n");
+        assert_eq!(world.output(&["ls", "-aq"]).good(), "");
+        assert_eq!(world.output(&["down"]).good(), "");
+        world.output(&["node", "stop", "--all"]).good();
+        world.nothing_left();
+    }
+
+    #[test]
+    fn manual_pages_are_written() {
+        let world = World::new();
+        let page = world.output(&["man"]).good().to_owned();
+        assert!(page.contains(".TH dvs") && page.contains("Exit codes"), "{page}");
+        let written = world.output(&["man", "pages"]).good().to_owned();
+        assert!(written.lines().count() > 30, "{written}");
+        let run = fs::read_to_string(world.work().join("pages/dvs-run.1")).unwrap();
+        assert!(run.contains("detach") && run.contains("dvs\\-run"), "{run}");
+        world.output(&["man", "/proc/pages"]).complains(125, &["/proc/pages"]);
+        world.nothing_left();
+    }
 }

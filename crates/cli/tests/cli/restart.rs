@@ -34,34 +34,6 @@ while [ ! -e stop ]; do i=$((i+1)); round shared $i; round /var/tmp/own $i; echo
 exit 7"#;
 
 #[test]
-fn programs_go_on_when_their_daemon_is_killed() {
-    needs_containers!();
-    let cluster = Cluster::with_file_server("1");
-    cluster.keep_until_up("work", WORK);
-    // Commands that wait for it go on, too.
-    let [follow, await_end] = [&["logs", "-f", "work"][..], &["wait", "work"]].map(|words| {
-        let mut command = cluster.0.dvs(words);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
-    });
-    for pause in [0, 7, 40, 90] {
-        std::thread::sleep(Duration::from_millis(pause));
-        cluster.0.kill_daemon();
-        assert_eq!(cluster.good(&["exec", "work", "--", "echo", "here"]), "here\n");
-    }
-    assert_eq!(cluster.inspect("work")["restarts"], 0);
-    fs::write(cluster.0.work().join("stop"), "").unwrap();
-    assert_eq!(cluster.good(&["wait", "work"]), "7\n");
-    let output = cluster.good(&["logs", "work"]);
-    let lines: Vec<&str> = output.lines().skip(1).collect();
-    let wanted: Vec<String> = (1..=lines.len()).map(|number| number.to_string()).collect();
-    assert_eq!(lines, wanted, "nothing is wrong, lost or doubled");
-    assert_eq!(wait(await_end).good(), "7\n");
-    assert_eq!(wait(follow).good(), output);
-    cluster.good(&["rm", "work"]);
-    cluster.end();
-}
-
-#[test]
 fn what_a_killed_daemon_was_trying_costs_no_files() {
     needs_containers!();
     let cluster = Cluster::with_file_server("1");
@@ -371,4 +343,36 @@ fn listings_and_files_without_names_outlast_their_daemon() {
     wait(holder).good();
     cluster.good(&["rm", "-f", "it"]);
     cluster.end();
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn programs_go_on_when_their_daemon_is_killed() {
+        needs_containers!();
+        let cluster = Cluster::with_file_server("1");
+        cluster.keep_until_up("work", WORK);
+        // Commands that wait for it go on, too.
+        let [follow, await_end] = [&["logs", "-f", "work"][..], &["wait", "work"]].map(|words| {
+            let mut command = cluster.0.dvs(words);
+            command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+        });
+        for pause in [0, 7, 40, 90] {
+            std::thread::sleep(Duration::from_millis(pause));
+            cluster.0.kill_daemon();
+            assert_eq!(cluster.good(&["exec", "work", "--", "echo", "here"]), "here\n");
+        }
+        assert_eq!(cluster.inspect("work")["restarts"], 0);
+        fs::write(cluster.0.work().join("stop"), "").unwrap();
+        assert_eq!(cluster.good(&["wait", "work"]), "7\n");
+        let output = cluster.good(&["logs", "work"]);
+        let lines: Vec<&str> = output.lines().skip(1).collect();
+        let wanted: Vec<String> = (1..=lines.len()).map(|number| number.to_string()).collect();
+        assert_eq!(lines, wanted, "nothing is wrong, lost or doubled");
+        assert_eq!(wait(await_end).good(), "7\n");
+        assert_eq!(wait(follow).good(), output);
+        cluster.good(&["rm", "work"]);
+        cluster.end();
+    }
 }

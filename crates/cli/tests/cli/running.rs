@@ -7,25 +7,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
 #[test]
-fn statuses_are_the_programs_own() {
-    needs_containers!();
-    let world = World::new();
-    assert_eq!(world.run(&["--", "true"]).good(), "");
-    assert_eq!(world.run(&["--", "sh", "-c", "exit 42"]).code, 42);
-    assert_eq!(world.run(&["--", "sh", "-c", "kill -TERM $$"]).code, 143);
-    assert_eq!(world.run(&["--", "sh", "-c", "kill -KILL $$"]).code, 137);
-    world.run(&["--", "no-such-program"]).complains(127, &["no-such-program: command not found"]);
-    world.run(&["--", "./nothing"]).complains(127, &["./nothing: No such file or directory"]);
-    fs::write(world.work().join("plain"), "no program").unwrap();
-    world.run(&["--", "./plain"]).complains(126, &["./plain: Permission denied"]);
-    fs::set_permissions(world.work().join("plain"), fs::Permissions::from_mode(0o755)).unwrap();
-    world.run(&["--", "./plain"]).complains(126, &["./plain: Exec format error", "#!/bin/sh"]);
-    world.run(&["--", "/usr"]).complains(126, &["/usr: Permission denied"]);
-    world.run(&["-w", "/no/such", "--", "true"]).complains(125, &["/no/such", "-w"]);
-    world.nothing_left();
-}
-
-#[test]
 fn shared_folders_cover_what_was_looked_at_ahead() {
     needs_containers!();
     let world = World::new();
@@ -87,38 +68,6 @@ fn a_closed_reader_ends_the_writer() {
 }
 
 #[test]
-fn the_working_directory_is_shared() {
-    needs_containers!();
-    let world = World::new();
-    fs::write(world.work().join("in"), "text").unwrap();
-    let here = world.work().display().to_string();
-    let ran = world.run(&["--", "sh", "-c", "pwd; cat in; echo made > out; mkdir d"]);
-    assert_eq!(ran.good(), format!("{here}\ntext"));
-    assert_eq!(fs::read_to_string(world.work().join("out")).unwrap(), "made\n");
-    assert!(world.work().join("d").is_dir());
-
-    let ran = world.run(&["--isolated", "--", "sh", "-c", "echo changed > in; rm out; cat in; ls"]);
-    assert_eq!(ran.good(), "changed\nd\nin\n");
-    assert_eq!(fs::read_to_string(world.work().join("in")).unwrap(), "text");
-    assert!(world.work().join("out").exists());
-
-    let shared = format!("{here}/d:/data");
-    world.run(&["-v", &shared, "--", "sh", "-c", "echo x > /data/x"]).good();
-    assert!(world.work().join("d/x").exists());
-    let read_only = format!("{here}/d:/data:ro");
-    let ran = world.run(&["-v", &read_only, "--", "sh", "-c", "cat /data/x; echo y > /data/y"]);
-    assert!(ran.out == "x\n" && ran.code != 0 && !world.work().join("d/y").exists(), "{ran:?}");
-
-    let (file, read_only) =
-        (format!("{here}/in:/etc/new/in"), format!("{here}/in:/etc/hostname:ro"));
-    let script = "echo more >> /etc/new/in; cat /etc/hostname; echo x > /etc/hostname";
-    let ran = world.run(&["-v", &file, "-v", &read_only, "--", "sh", "-c", script]);
-    assert!(ran.out == "textmore\n" && ran.code != 0, "{ran:?}");
-    assert_eq!(fs::read_to_string(world.work().join("in")).unwrap(), "textmore\n");
-    world.nothing_left();
-}
-
-#[test]
 fn programs_that_watch_files_hear_of_the_host() {
     needs_containers!();
     if let Err(error) = dvs_sys::fanotify::Fanotify::new() {
@@ -140,17 +89,6 @@ fn programs_that_watch_files_hear_of_the_host() {
         assert_eq!(told.collect::<Vec<_>>(), ["0x200 new"]);
         assert!(child.wait().unwrap().success());
     }
-    world.nothing_left();
-}
-
-#[test]
-fn private_places_are_hidden() {
-    needs_containers!();
-    let world = World::new();
-    let script = "find /home /root /mnt /run -mindepth 1; cut -d: -f2- /etc/shadow | sort -u; cat /etc/gshadow";
-    assert_eq!(world.run(&["--", "sh", "-c", script]).out, "/run/lock\n*:::::::\n");
-    world.run(&["--", "sh", "-c", "echo x > /usr/x && echo x > /tmp/x && test -f /usr/x"]).good();
-    assert!(!std::path::Path::new("/usr/x").exists() && !std::path::Path::new("/tmp/x").exists());
     world.nothing_left();
 }
 
@@ -291,43 +229,6 @@ fn a_stubborn_program_is_ended_by_a_second_interrupt() {
 }
 
 #[test]
-fn exec_ps_and_rm() {
-    needs_containers!();
-    let world = World::new();
-    let mut command = world.dvs(&[
-        "run",
-        "--name",
-        "web",
-        "-e",
-        "GREETING=hi",
-        "--",
-        "sh",
-        "-c",
-        "i=0; while [ $((i += 1)) -lt 100000 ]; do :; done; echo up; exec sleep 1000",
-    ]);
-    command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    let output = first_line(&mut child);
-    world.run(&["--nodes", "1", "--name", "other", "--", "true"]).good();
-
-    let ran = world.output(&["exec", "web", "--", "sh", "-c", "echo $GREETING; exit 5"]);
-    assert_eq!((ran.code, ran.out.as_str()), (5, "hi\n"), "{ran:?}");
-    world.output(&["exec", "web", "--", "missing"]).complains(127, &["missing: command not found"]);
-    let list = world.output(&["ls", "--json"]).json();
-    assert_eq!(list[0]["container"], "web");
-    assert!(world.output(&["ls"]).good().contains("web"));
-    let list = world.output(&["ps", "web", "--why", "--json"]).json();
-    assert_eq!(list[0]["command"], "sleep 1000");
-    assert!(list[0]["why"].as_str().unwrap().len() > 3);
-    assert!(list[0]["cpu_seconds"].as_f64().unwrap() > 0.0, "{list}");
-    assert!(world.output(&["ps", "web"]).good().contains("sleep 1000"));
-    assert_eq!(world.output(&["rm", "-f", "web"]).good(), "web\n");
-    drop(output);
-    assert_eq!(wait(child).code, 137);
-    world.nothing_left();
-}
-
-#[test]
 fn names_are_unique_on_a_cluster() {
     needs_containers!();
     let world = World::new();
@@ -344,24 +245,6 @@ fn names_are_unique_on_a_cluster() {
     drop(output);
     assert_eq!(wait(child).code, 137);
     world.output(&["node", "stop", "--all"]).good();
-    world.nothing_left();
-}
-
-#[test]
-fn statistics_are_printed() {
-    needs_containers!();
-    let world = World::new();
-    let ran = world.run(&["--stats=json", "--", "sh", "-c", "/bin/true; /bin/true"]);
-    let value: serde_json::Value = serde_json::from_str(&ran.err).unwrap();
-    assert!(value["nodes"][0]["stayed"].is_null(), "one node has nobody to count for: {value}");
-    assert!(value["wall_seconds"].as_f64().unwrap() > 0.0);
-    let ran = world.run(&["--stats", "--", "true"]);
-    assert!(ran.err.contains("n1: all programs"), "{ran:?}");
-    let ran =
-        world.run(&["--nodes", "2", "--stats=json", "--", "sh", "-c", "/bin/true; /bin/true"]);
-    let value: serde_json::Value = serde_json::from_str(&ran.err).unwrap();
-    let count = |node: usize, what: &str| value["nodes"][node][what].as_u64().unwrap();
-    assert_eq!(count(0, "stayed") + count(1, "placed") + count(1, "stayed"), 3, "{value}");
     world.nothing_left();
 }
 
@@ -712,3 +595,133 @@ const AS_ROOT: &str = "chmod 444 made; echo y >>made; chown 0:0 made
     mkdir -m 555 closed out; cp -p made closed/a; ln closed/a closed/b; mv closed/b closed/c; rm closed/a
     tar c --owner 7 closed | tar x -C out; install -m 111 /bin/cat run
     stat -c %a out/closed made run; ./run out/closed/c; chmod 644 made";
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn statuses_are_the_programs_own() {
+        needs_containers!();
+        let world = World::new();
+        assert_eq!(world.run(&["--", "true"]).good(), "");
+        assert_eq!(world.run(&["--", "sh", "-c", "exit 42"]).code, 42);
+        assert_eq!(world.run(&["--", "sh", "-c", "kill -TERM $$"]).code, 143);
+        assert_eq!(world.run(&["--", "sh", "-c", "kill -KILL $$"]).code, 137);
+        world
+            .run(&["--", "no-such-program"])
+            .complains(127, &["no-such-program: command not found"]);
+        world.run(&["--", "./nothing"]).complains(127, &["./nothing: No such file or directory"]);
+        fs::write(world.work().join("plain"), "no program").unwrap();
+        world.run(&["--", "./plain"]).complains(126, &["./plain: Permission denied"]);
+        fs::set_permissions(world.work().join("plain"), fs::Permissions::from_mode(0o755)).unwrap();
+        world.run(&["--", "./plain"]).complains(126, &["./plain: Exec format error", "#!/bin/sh"]);
+        world.run(&["--", "/usr"]).complains(126, &["/usr: Permission denied"]);
+        world.run(&["-w", "/no/such", "--", "true"]).complains(125, &["/no/such", "-w"]);
+        world.nothing_left();
+    }
+
+    #[test]
+    fn the_working_directory_is_shared() {
+        needs_containers!();
+        let world = World::new();
+        fs::write(world.work().join("in"), "text").unwrap();
+        let here = world.work().display().to_string();
+        let ran = world.run(&["--", "sh", "-c", "pwd; cat in; echo made > out; mkdir d"]);
+        assert_eq!(ran.good(), format!("{here}\ntext"));
+        assert_eq!(fs::read_to_string(world.work().join("out")).unwrap(), "made\n");
+        assert!(world.work().join("d").is_dir());
+
+        let ran =
+            world.run(&["--isolated", "--", "sh", "-c", "echo changed > in; rm out; cat in; ls"]);
+        assert_eq!(ran.good(), "changed\nd\nin\n");
+        assert_eq!(fs::read_to_string(world.work().join("in")).unwrap(), "text");
+        assert!(world.work().join("out").exists());
+
+        let shared = format!("{here}/d:/data");
+        world.run(&["-v", &shared, "--", "sh", "-c", "echo x > /data/x"]).good();
+        assert!(world.work().join("d/x").exists());
+        let read_only = format!("{here}/d:/data:ro");
+        let ran = world.run(&["-v", &read_only, "--", "sh", "-c", "cat /data/x; echo y > /data/y"]);
+        assert!(ran.out == "x\n" && ran.code != 0 && !world.work().join("d/y").exists(), "{ran:?}");
+
+        let (file, read_only) =
+            (format!("{here}/in:/etc/new/in"), format!("{here}/in:/etc/hostname:ro"));
+        let script = "echo more >> /etc/new/in; cat /etc/hostname; echo x > /etc/hostname";
+        let ran = world.run(&["-v", &file, "-v", &read_only, "--", "sh", "-c", script]);
+        assert!(ran.out == "textmore\n" && ran.code != 0, "{ran:?}");
+        assert_eq!(fs::read_to_string(world.work().join("in")).unwrap(), "textmore\n");
+        world.nothing_left();
+    }
+
+    #[test]
+    fn private_places_are_hidden() {
+        needs_containers!();
+        let world = World::new();
+        let script = "find /home /root /mnt /run -mindepth 1; cut -d: -f2- /etc/shadow | sort -u; cat /etc/gshadow";
+        assert_eq!(world.run(&["--", "sh", "-c", script]).out, "/run/lock\n*:::::::\n");
+        world
+            .run(&["--", "sh", "-c", "echo x > /usr/x && echo x > /tmp/x && test -f /usr/x"])
+            .good();
+        assert!(
+            !std::path::Path::new("/usr/x").exists() && !std::path::Path::new("/tmp/x").exists()
+        );
+        world.nothing_left();
+    }
+
+    #[test]
+    fn exec_ps_and_rm() {
+        needs_containers!();
+        let world = World::new();
+        let mut command = world.dvs(&[
+            "run",
+            "--name",
+            "web",
+            "-e",
+            "GREETING=hi",
+            "--",
+            "sh",
+            "-c",
+            "i=0; while [ $((i += 1)) -lt 100000 ]; do :; done; echo up; exec sleep 1000",
+        ]);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        let output = first_line(&mut child);
+        world.run(&["--nodes", "1", "--name", "other", "--", "true"]).good();
+
+        let ran = world.output(&["exec", "web", "--", "sh", "-c", "echo $GREETING; exit 5"]);
+        assert_eq!((ran.code, ran.out.as_str()), (5, "hi\n"), "{ran:?}");
+        world
+            .output(&["exec", "web", "--", "missing"])
+            .complains(127, &["missing: command not found"]);
+        let list = world.output(&["ls", "--json"]).json();
+        assert_eq!(list[0]["container"], "web");
+        assert!(world.output(&["ls"]).good().contains("web"));
+        let list = world.output(&["ps", "web", "--why", "--json"]).json();
+        assert_eq!(list[0]["command"], "sleep 1000");
+        assert!(list[0]["why"].as_str().unwrap().len() > 3);
+        assert!(list[0]["cpu_seconds"].as_f64().unwrap() > 0.0, "{list}");
+        assert!(world.output(&["ps", "web"]).good().contains("sleep 1000"));
+        assert_eq!(world.output(&["rm", "-f", "web"]).good(), "web\n");
+        drop(output);
+        assert_eq!(wait(child).code, 137);
+        world.nothing_left();
+    }
+
+    #[test]
+    fn statistics_are_printed() {
+        needs_containers!();
+        let world = World::new();
+        let ran = world.run(&["--stats=json", "--", "sh", "-c", "/bin/true; /bin/true"]);
+        let value: serde_json::Value = serde_json::from_str(&ran.err).unwrap();
+        assert!(value["nodes"][0]["stayed"].is_null(), "one node has nobody to count for: {value}");
+        assert!(value["wall_seconds"].as_f64().unwrap() > 0.0);
+        let ran = world.run(&["--stats", "--", "true"]);
+        assert!(ran.err.contains("n1: all programs"), "{ran:?}");
+        let ran =
+            world.run(&["--nodes", "2", "--stats=json", "--", "sh", "-c", "/bin/true; /bin/true"]);
+        let value: serde_json::Value = serde_json::from_str(&ran.err).unwrap();
+        let count = |node: usize, what: &str| value["nodes"][node][what].as_u64().unwrap();
+        assert_eq!(count(0, "stayed") + count(1, "placed") + count(1, "stayed"), 3, "{value}");
+        world.nothing_left();
+    }
+}

@@ -9,53 +9,6 @@ use std::os::unix::fs::FileExt;
 const COUNTING: &str = "rm /etc/issue; cd /srv; while :; do /bin/echo >>a; /bin/echo >>b; done";
 
 #[test]
-fn a_clone_has_the_files_of_one_moment() {
-    needs_containers!();
-    let cluster = Cluster::new("2");
-    for nodes in ["1", "2"] {
-        let run = |words: &[&str]| {
-            cluster.good(&[&["run", "--nodes", nodes, "--place", "spread"], words].concat())
-        };
-        let grows = |lines: usize| {
-            eventually("it counts", || {
-                cluster.0.output(&["exec", "db", "cat", "/srv/b"]).out.len() > lines
-            });
-        };
-        run(&["-d", "--name", "db", "sh", "-c", COUNTING]);
-        grows(3);
-        cluster.good(&["snapshot", "create", "db", "then"]);
-        cluster.0.output(&["snapshot", "create", "db", "then"]).complains(125, &["exists"]);
-        let [a, b] =
-            ["/srv/a", "/srv/b"].map(|file| run(&["--image", "snapshot:then", "cat", file]).len());
-        assert!(b > 3 && (a == b || a == b + 1), "{a} and {b}");
-        grows(a);
-        cluster.good(&["rm", "-f", "db"]);
-
-        let script = "test ! -e /etc/issue && echo >>/srv/b && wc -l </srv/b";
-        run(&[
-            "-d",
-            "--name",
-            "copy",
-            "--isolated",
-            "--image",
-            "snapshot:then",
-            "sh",
-            "-c",
-            script,
-        ]);
-        cluster.good(&["wait", "copy"]);
-        cluster.good(&["snapshot", "rm", "then"]);
-        cluster.good(&["start", "copy"]);
-        cluster.good(&["wait", "copy"]);
-        assert_eq!(cluster.good(&["logs", "copy"]), format!("{}\n{}\n", b + 1, b + 2));
-        cluster.good(&["fs", "check", "copy"]);
-        cluster.good(&["rm", "copy"]);
-    }
-    cluster.0.output(&["run", "--image", "snapshot:then", "true"]).complains(125, &["snapshot ls"]);
-    cluster.end();
-}
-
-#[test]
 fn a_file_that_the_disk_has_spoilt_cannot_be_read_and_is_named() {
     needs_containers!();
     let cluster = Cluster::new("1");
@@ -143,4 +96,58 @@ fn layers_are_seen_on_all_nodes_and_stay_below_a_snapshot() {
     cluster.good(&["rm", "db"]);
     cluster.good(&["snapshot", "rm", "then"]);
     cluster.end();
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_clone_has_the_files_of_one_moment() {
+        needs_containers!();
+        let cluster = Cluster::new("2");
+        for nodes in ["1", "2"] {
+            let run = |words: &[&str]| {
+                cluster.good(&[&["run", "--nodes", nodes, "--place", "spread"], words].concat())
+            };
+            let grows = |lines: usize| {
+                eventually("it counts", || {
+                    cluster.0.output(&["exec", "db", "cat", "/srv/b"]).out.len() > lines
+                });
+            };
+            run(&["-d", "--name", "db", "sh", "-c", COUNTING]);
+            grows(3);
+            cluster.good(&["snapshot", "create", "db", "then"]);
+            cluster.0.output(&["snapshot", "create", "db", "then"]).complains(125, &["exists"]);
+            let [a, b] = ["/srv/a", "/srv/b"]
+                .map(|file| run(&["--image", "snapshot:then", "cat", file]).len());
+            assert!(b > 3 && (a == b || a == b + 1), "{a} and {b}");
+            grows(a);
+            cluster.good(&["rm", "-f", "db"]);
+
+            let script = "test ! -e /etc/issue && echo >>/srv/b && wc -l </srv/b";
+            run(&[
+                "-d",
+                "--name",
+                "copy",
+                "--isolated",
+                "--image",
+                "snapshot:then",
+                "sh",
+                "-c",
+                script,
+            ]);
+            cluster.good(&["wait", "copy"]);
+            cluster.good(&["snapshot", "rm", "then"]);
+            cluster.good(&["start", "copy"]);
+            cluster.good(&["wait", "copy"]);
+            assert_eq!(cluster.good(&["logs", "copy"]), format!("{}\n{}\n", b + 1, b + 2));
+            cluster.good(&["fs", "check", "copy"]);
+            cluster.good(&["rm", "copy"]);
+        }
+        cluster
+            .0
+            .output(&["run", "--image", "snapshot:then", "true"])
+            .complains(125, &["snapshot ls"]);
+        cluster.end();
+    }
 }

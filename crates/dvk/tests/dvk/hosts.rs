@@ -74,12 +74,6 @@ fn nothing_is_lost(hosts: &Hosts, posts: u32, calls: u32, mut disturb: impl FnMu
     assert_eq!(hosts.nodes[0].peers(), [(NodeId(2), 1)], "the session is still the first one");
 }
 
-#[test]
-fn a_thousand_cut_connections_between_hosts_lose_double_and_reorder_nothing() {
-    // Side by side, since a host pauses before it dials again.
-    thread::scope(|scope| (0..5).for_each(|_| drop(scope.spawn(|| cut_connections(200)))));
-}
-
 fn cut_connections(count: usize) {
     let hosts = Hosts::new(2);
     let network = Network::new(hosts.addresses[0]);
@@ -407,4 +401,15 @@ fn strangers_who_hold_connections_open_keep_no_node_from_linking() {
         }
         linking.join().unwrap().unwrap();
     });
+}
+
+/// This keeps a CPU busy for a third of its time limit.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn a_thousand_cut_connections_between_hosts_lose_double_and_reorder_nothing() {
+        // Side by side, since a host pauses before it dials again.
+        thread::scope(|scope| (0..5).for_each(|_| drop(scope.spawn(|| cut_connections(200)))));
+    }
 }

@@ -271,58 +271,6 @@ pub(super) fn scratch() -> tempfile::TempDir {
 }
 
 #[test]
-fn a_backup_converges_while_its_home_changes() {
-    seeds::run(
-        "a_backup_converges",
-        if std::env::var_os("DVS_TEST_FULL").is_some() { 500 } else { 10 },
-        |seed| {
-            let (folder, mut random) = (scratch(), SmallRng::seed_from_u64(seed));
-            let (mut home, copy) =
-                (Home::new(folder.path(), seed % 2 == 1), folder.path().join("copy"));
-            let (stream, root) = (Arc::clone(&home.stream), home.root.clone());
-            let mut operate =
-                |count| (0..count).filter(|_| home.operate(&mut random).is_ok()).count();
-            for round in 0..4 {
-                assert!(operate(40) > 0);
-                let ((ours, theirs), sent) = (UnixStream::pair().unwrap(), AtomicU64::new(0));
-                stream.update(|state| state.queues.attach(1, None));
-                stream.begin_resync(1);
-                let found = std::thread::scope(|scope| {
-                    scope.spawn(|| {
-                        receive_folder(&theirs, &copy, &folder.path().join("staging")).unwrap();
-                    });
-                    scope.spawn(|| {
-                        stream
-                            .send_with_resync(1, &ours, &sent, || {})
-                            .inspect_err(|_| stream.update(|it| it.queues.detach(1)))
-                            .unwrap();
-                    });
-                    for _ in 0..100 {
-                        let is_resyncing = stream.state().worklists.contains_key(&1);
-                        operate(usize::from(is_resyncing) * 2);
-                        std::thread::sleep(std::time::Duration::from_micros(50));
-                    }
-                    stream
-                        .wait_until(|it| it.queues.in_sync().len() == it.queues.backups().len())
-                        .unwrap();
-                    operate(round % 2 * 80);
-                    let found = stream.compare(&[1].into(), Suspicion::Paths(&[]), Pace::Full);
-                    stream.update(|state| state.queues.detach(1));
-                    found
-                });
-                assert_eq!(found.unwrap(), Differences::default());
-                for (theirs, ours) in listing(&copy).iter().zip(&listing(&root)) {
-                    assert_eq!(
-                        (&theirs.0, &theirs.1, &theirs.2, theirs.3 == ours.3),
-                        (&ours.0, &ours.1, &ours.2, true)
-                    );
-                }
-            }
-        },
-    );
-}
-
-#[test]
 fn a_silent_backup_bounds_memory_and_holds_fsync_until_it_is_voted_out() {
     let folder = scratch();
     let home = Home::new(folder.path(), true);
@@ -397,4 +345,60 @@ fn damaged_frames_change_nothing_outside_the_copy() {
         }
         assert_eq!(listing(&outside), before);
     });
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_backup_converges_while_its_home_changes() {
+        seeds::run(
+            "a_backup_converges",
+            if std::env::var_os("DVS_TEST_FULL").is_some() { 500 } else { 10 },
+            |seed| {
+                let (folder, mut random) = (scratch(), SmallRng::seed_from_u64(seed));
+                let (mut home, copy) =
+                    (Home::new(folder.path(), seed % 2 == 1), folder.path().join("copy"));
+                let (stream, root) = (Arc::clone(&home.stream), home.root.clone());
+                let mut operate =
+                    |count| (0..count).filter(|_| home.operate(&mut random).is_ok()).count();
+                for round in 0..4 {
+                    assert!(operate(40) > 0);
+                    let ((ours, theirs), sent) = (UnixStream::pair().unwrap(), AtomicU64::new(0));
+                    stream.update(|state| state.queues.attach(1, None));
+                    stream.begin_resync(1);
+                    let found = std::thread::scope(|scope| {
+                        scope.spawn(|| {
+                            receive_folder(&theirs, &copy, &folder.path().join("staging")).unwrap();
+                        });
+                        scope.spawn(|| {
+                            stream
+                                .send_with_resync(1, &ours, &sent, || {})
+                                .inspect_err(|_| stream.update(|it| it.queues.detach(1)))
+                                .unwrap();
+                        });
+                        for _ in 0..100 {
+                            let is_resyncing = stream.state().worklists.contains_key(&1);
+                            operate(usize::from(is_resyncing) * 2);
+                            std::thread::sleep(std::time::Duration::from_micros(50));
+                        }
+                        stream
+                            .wait_until(|it| it.queues.in_sync().len() == it.queues.backups().len())
+                            .unwrap();
+                        operate(round % 2 * 80);
+                        let found = stream.compare(&[1].into(), Suspicion::Paths(&[]), Pace::Full);
+                        stream.update(|state| state.queues.detach(1));
+                        found
+                    });
+                    assert_eq!(found.unwrap(), Differences::default());
+                    for (theirs, ours) in listing(&copy).iter().zip(&listing(&root)) {
+                        assert_eq!(
+                            (&theirs.0, &theirs.1, &theirs.2, theirs.3 == ours.3),
+                            (&ours.0, &ours.1, &ours.2, true)
+                        );
+                    }
+                }
+            },
+        );
+    }
 }

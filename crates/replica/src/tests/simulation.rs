@@ -342,30 +342,34 @@ impl World {
     }
 }
 
-#[test]
-fn acknowledged_data_survives_and_one_home_acts() {
-    let failovers = Cell::new(0);
-    dvs_sim::seeds::run("acknowledged_data_survives", 10_000, |seed| {
-        let mut world = World::new(seed);
-        for _ in 0..4000 {
-            world.step();
-            if world.random.random_bool(0.004) {
-                world.fault();
+mod long {
+    use super::*;
+
+    #[test]
+    fn acknowledged_data_survives_and_one_home_acts() {
+        let failovers = Cell::new(0);
+        dvs_sim::seeds::run("acknowledged_data_survives", 10_000, |seed| {
+            let mut world = World::new(seed);
+            for _ in 0..4000 {
+                world.step();
+                if world.random.random_bool(0.004) {
+                    world.fault();
+                }
             }
-        }
-        world.hosts.iter_mut().for_each(|it| it.disk.is_full = false);
-        let healed = world.now + 2 * TTL;
-        let has_recovered = |it: &World| {
-            it.acknowledged.last() > Some(&healed)
-                && it.candidates().count() >= it.placement().copies.into()
-        };
-        // Once the last copy in sync is wiped, only the operator can go on.
-        while world.candidates().count() > 0 && !has_recovered(&world) {
-            world.step();
-            assert!(world.now < healed + 30 * TTL, "no recovery: {:?}", world.placement());
-        }
-        failovers.set(failovers.get() + world.failovers);
-    });
-    println!("{} fail-overs", failovers.get());
-    assert!(failovers.get() > 0);
+            world.hosts.iter_mut().for_each(|it| it.disk.is_full = false);
+            let healed = world.now + 2 * TTL;
+            let has_recovered = |it: &World| {
+                it.acknowledged.last() > Some(&healed)
+                    && it.candidates().count() >= it.placement().copies.into()
+            };
+            // Once the last copy in sync is wiped, only the operator can go on.
+            while world.candidates().count() > 0 && !has_recovered(&world) {
+                world.step();
+                assert!(world.now < healed + 30 * TTL, "no recovery: {:?}", world.placement());
+            }
+            failovers.set(failovers.get() + world.failovers);
+        });
+        println!("{} fail-overs", failovers.get());
+        assert!(failovers.get() > 0);
+    }
 }

@@ -48,7 +48,7 @@ fn command(machines: &Machines, files: &str, run: &str, nodes: usize) -> String 
         machines.options.kinds.iter().map(|kind| format!(" --filter {kind}")).collect();
     format!(
         "'{files}/dvs-cases' --cases '{files}/cases' --dvs '{files}/dvs' --running '{run}' --nodes {nodes} \
-         --shared --json --slowdown {SLOWDOWN} --every {}{kinds}",
+         --shared --json --slowdown {SLOWDOWN} --shard 1/{}{kinds}",
         machines.options.every,
     )
 }

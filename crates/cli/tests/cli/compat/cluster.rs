@@ -247,7 +247,7 @@ mod release_926cee9b {
         assert_eq!(machine.read("b", "shop-queue", "/data/item"), "pear\n");
         assert_eq!(machine.read("b", "shop-queue", "/banner"), "open\n");
 
-        let volumes = || machine.ok("b", "volume ls -q");
+        let volumes = || machine.ok("b", "volume ls");
         assert!(volumes().contains("shop_spool") && volumes().contains("shop_stock"));
         machine.ok("c", &format!("down -v {project}"));
         eventually("the project's volumes are gone", || !volumes().contains("shop_"));

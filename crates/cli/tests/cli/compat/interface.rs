@@ -27,21 +27,6 @@ fn flags_in(help: &str) -> BTreeSet<String> {
     flags
 }
 
-#[test]
-fn every_command_and_flag_is_still_there() {
-    for line in recorded("commands.txt").lines() {
-        let (command, flags) = line.split_once(':').unwrap();
-        let words: Vec<&str> = command.split(' ').skip(1).collect();
-        let listed = flags_in(help(&words).good());
-        // The parser is asked about aliases and hidden flags.
-        for flag in flags.split_whitespace().filter(|flag| !listed.contains(*flag)) {
-            let flag = flag.replace('=', "=1");
-            let ran = help(&[&words[..], &[&flag]].concat());
-            assert!(ran.code == 0 && ran.out.contains("Usage:"), "{command} {flag}: {ran:?}");
-        }
-    }
-}
-
 /// Adds `PATH` and `PATH TYPE` for each key below a value, spelled as jq does.
 fn add_keys(value: &Value, path: &str, keys: &mut BTreeSet<String>) {
     let kind = match value {
@@ -112,33 +97,52 @@ fn a_session_has_the_same_exit_codes_json_keys_metrics_and_compose_keys() {
     }
 }
 
-/// The compiler rejects a function that dvk.h lacks or declares with other types, and a constant
-/// with another value. The linker rejects a function that the library lacks.
-#[test]
-fn every_c_function_and_constant_is_still_there() {
-    let mut source = String::from("#include <dvk.h>\n");
-    for line in recorded("dvk.txt").lines() {
-        source += &if let Some((name, value)) = line.split_once(" = ") {
-            format!("_Static_assert({name} == {value}, \"{name}\");\n")
-        } else {
-            let name = line.split('(').next().unwrap().rsplit([' ', '*']).next().unwrap();
-            format!("void *uses_{name} = (void *){name};\n{line}\n")
-        };
-    }
-    source += "int main(void) { return 0; }\n";
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("old.c"), source).unwrap();
+mod smoke {
+    use super::*;
 
-    let mut cc = Command::new("cc");
-    let include = Path::new(env!("CARGO_MANIFEST_DIR")).join("../dvk-capi/include");
-    cc.current_dir(folder.path()).args(["-std=c11", "old.c", "-I"]).arg(include);
-    let library = std::env::current_exe().unwrap().with_file_name("libdvk.so");
-    if library.exists() {
-        cc.arg(library);
-    } else {
-        println!("SKIPPED: linking needs libdvk.so, which cargo test --workspace builds");
-        cc.arg("-c");
+    #[test]
+    fn every_command_and_flag_is_still_there() {
+        for line in recorded("commands.txt").lines() {
+            let (command, flags) = line.split_once(':').unwrap();
+            let words: Vec<&str> = command.split(' ').skip(1).collect();
+            let listed = flags_in(help(&words).good());
+            // The parser is asked about aliases and hidden flags.
+            for flag in flags.split_whitespace().filter(|flag| !listed.contains(*flag)) {
+                let flag = flag.replace('=', "=1");
+                let ran = help(&[&words[..], &[&flag]].concat());
+                assert!(ran.code == 0 && ran.out.contains("Usage:"), "{command} {flag}: {ran:?}");
+            }
+        }
     }
-    let ran = finish(cc);
-    assert_eq!(ran.code, 0, "{}", ran.err);
+
+    /// The compiler rejects a function that dvk.h lacks or declares with other types, and a constant
+    /// with another value. The linker rejects a function that the library lacks.
+    #[test]
+    fn every_c_function_and_constant_is_still_there() {
+        let mut source = String::from("#include <dvk.h>\n");
+        for line in recorded("dvk.txt").lines() {
+            source += &if let Some((name, value)) = line.split_once(" = ") {
+                format!("_Static_assert({name} == {value}, \"{name}\");\n")
+            } else {
+                let name = line.split('(').next().unwrap().rsplit([' ', '*']).next().unwrap();
+                format!("void *uses_{name} = (void *){name};\n{line}\n")
+            };
+        }
+        source += "int main(void) { return 0; }\n";
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("old.c"), source).unwrap();
+
+        let mut cc = Command::new("cc");
+        let include = Path::new(env!("CARGO_MANIFEST_DIR")).join("../dvk-capi/include");
+        cc.current_dir(folder.path()).args(["-std=c11", "old.c", "-I"]).arg(include);
+        let library = std::env::current_exe().unwrap().with_file_name("libdvk.so");
+        if library.exists() {
+            cc.arg(library);
+        } else {
+            println!("SKIPPED: linking needs libdvk.so, which cargo test --workspace builds");
+            cc.arg("-c");
+        }
+        let ran = finish(cc);
+        assert_eq!(ran.code, 0, "{}", ran.err);
+    }
 }

@@ -191,54 +191,61 @@ fn breaks(then: &Layouts, now: &Layouts) -> Vec<String> {
     then.iter().filter_map(check).collect()
 }
 
-#[test]
-fn layouts_only_gain_variants() {
-    let now = layouts_below(Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap());
-    let then = parse(&recorded("layouts.txt"));
-    assert!(then.contains_key("runtime/src/messages.rs enum Call"), "the recording is incomplete");
-    let breaks = breaks(&then, &now);
-    assert!(breaks.is_empty(), "see docs/design/compatibility.md:\n{}", breaks.join("\n"));
-    if std::env::var_os("DVS_FREEZE_LAYOUTS").is_some() {
-        fs::write(fixture("layouts.txt"), print(&now)).unwrap();
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn layouts_only_gain_variants() {
+        let now = layouts_below(Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap());
+        let then = parse(&recorded("layouts.txt"));
+        assert!(
+            then.contains_key("runtime/src/messages.rs enum Call"),
+            "the recording is incomplete"
+        );
+        let breaks = breaks(&then, &now);
+        assert!(breaks.is_empty(), "see docs/design/compatibility.md:\n{}", breaks.join("\n"));
+        if std::env::var_os("DVS_FREEZE_LAYOUTS").is_some() {
+            fs::write(fixture("layouts.txt"), print(&now)).unwrap();
+        }
     }
-}
 
-/// Peers compare these numbers for equality.
-#[test]
-fn protocol_versions_are_frozen() {
-    assert_eq!(dvs_runtime::messages::protocol_versions(), [26, 4, 11, 18, 10, 11]);
-    assert_eq!(dvs_api::protocol::PROTOCOL, 12);
-    assert_eq!(dvs_container::messages::VERSION, 5);
-}
+    /// Peers compare these numbers for equality.
+    #[test]
+    fn protocol_versions_are_frozen() {
+        assert_eq!(dvs_runtime::messages::protocol_versions(), [26, 4, 11, 18, 10, 11]);
+        assert_eq!(dvs_api::protocol::PROTOCOL, 12);
+        assert_eq!(dvs_container::messages::VERSION, 5);
+    }
 
-#[test]
-fn every_change_but_an_addition_is_found() {
-    let then = "#[derive(Serialize)] enum E { A, B { x: u32, y: S } }
+    #[test]
+    fn every_change_but_an_addition_is_found() {
+        let then = "#[derive(Serialize)] enum E { A, B { x: u32, y: S } }
         #[derive(serde::Deserialize)] struct S { a: u64, b: u64, c: Id }
         type Id = u16;";
-    let passes = |file, old: &str, new: &str| {
-        assert!(then.contains(old));
-        let recording = parse(&print(&layouts_in(file, then)));
-        breaks(&recording, &layouts_in(file, &then.replace(old, new))).is_empty()
-    };
-    // The last two columns say whether the change passes in postcard and in JSON.
-    for (old, new, in_postcard, in_json) in [
-        ("y: S }", "y: S }, C(u8)", true, true),
-        ("y: S", "y: crate::a::S", true, true),
-        ("c: Id", "c: Id, #[serde(skip)] d: u8", true, true),
-        ("c: Id", "c: Id, #[serde(default)] d: u8", false, true),
-        ("A,", "New, A,", false, true),
-        ("a: u64, b: u64", "b: u64, a: u64", false, true),
-        ("c: Id", "c: Id, d: u8", false, false),
-        ("y: S", "y: S, z: u8", false, false),
-        (", y: S", "", false, false),
-        ("A,", "A(u8),", false, false),
-        ("x: u32", "x: i32", false, false),
-        ("x: u32", "#[serde(with = \"fixint\")] x: u32", false, false),
-        ("u16", "u8", false, false),
-        ("struct S", "struct T", false, false),
-    ] {
-        assert_eq!(passes("a.rs", old, new), in_postcard, "{new}");
-        assert_eq!(passes("cluster/src/messages.rs", old, new), in_json, "JSON: {new}");
+        let passes = |file, old: &str, new: &str| {
+            assert!(then.contains(old));
+            let recording = parse(&print(&layouts_in(file, then)));
+            breaks(&recording, &layouts_in(file, &then.replace(old, new))).is_empty()
+        };
+        // The last two columns say whether the change passes in postcard and in JSON.
+        for (old, new, in_postcard, in_json) in [
+            ("y: S }", "y: S }, C(u8)", true, true),
+            ("y: S", "y: crate::a::S", true, true),
+            ("c: Id", "c: Id, #[serde(skip)] d: u8", true, true),
+            ("c: Id", "c: Id, #[serde(default)] d: u8", false, true),
+            ("A,", "New, A,", false, true),
+            ("a: u64, b: u64", "b: u64, a: u64", false, true),
+            ("c: Id", "c: Id, d: u8", false, false),
+            ("y: S", "y: S, z: u8", false, false),
+            (", y: S", "", false, false),
+            ("A,", "A(u8),", false, false),
+            ("x: u32", "x: i32", false, false),
+            ("x: u32", "#[serde(with = \"fixint\")] x: u32", false, false),
+            ("u16", "u8", false, false),
+            ("struct S", "struct T", false, false),
+        ] {
+            assert_eq!(passes("a.rs", old, new), in_postcard, "{new}");
+            assert_eq!(passes("cluster/src/messages.rs", old, new), in_json, "JSON: {new}");
+        }
     }
 }

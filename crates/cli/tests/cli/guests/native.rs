@@ -46,66 +46,77 @@ fn a_guest_reaches_files_and_ports_through_its_gateway_only() {
     world.nothing_left();
 }
 
-#[test]
-fn the_web_server_serves_files_from_another_node() {
-    needs_containers!();
-    let cluster = Cluster::new("2");
-    build_native(&Path::new(EXAMPLES).join("web.rs"), &cluster.0);
-    write(&cluster.0, "large", pattern(8 << 20));
-    cluster.good(&[
-        "run",
-        "-d",
-        "--name",
-        "it",
-        "--vos",
-        "native",
-        "--place",
-        "spread",
-        "-p",
-        "127.0.0.1::8080",
-        "--",
-        "web",
-    ]);
-    eventually("it listens", || cluster.good(&["logs", "it"]).contains("listening"));
-    assert_eq!(nodes_of(&cluster, "it", "web"), ["n2"]);
-    let answer = exchange(&cluster, "it", b"GET /large HTTP/1.1\r\n\r\n").unwrap();
-    assert!(answer.starts_with(b"HTTP/1.1 200") && answer.ends_with(&pattern(8 << 20)));
-    assert!(
-        exchange(&cluster, "it", b"GET /../../../etc/passwd HTTP/1.1\r\n\r\n")
-            .unwrap()
-            .starts_with(b"HTTP/1.1 403")
-    );
-    let usage = cluster.good(&["stats", "--no-stream", "--json"]);
-    let mut rows =
-        usage.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
-    assert!(rows.any(|it| it["node"] == "n2" && it["processes"].as_u64() >= Some(2)), "{usage}");
-    cluster.good(&["stop", "it"]);
-    assert_eq!(cluster.inspect("it")["exit_code"], 143);
-    cluster.good(&["rm", "it"]);
-    cluster.end();
+mod claims {
+    use super::*;
+
+    #[test]
+    fn the_web_server_serves_files_from_another_node() {
+        needs_containers!();
+        let cluster = Cluster::new("2");
+        build_native(&Path::new(EXAMPLES).join("web.rs"), &cluster.0);
+        write(&cluster.0, "large", pattern(8 << 20));
+        cluster.good(&[
+            "run",
+            "-d",
+            "--name",
+            "it",
+            "--vos",
+            "native",
+            "--place",
+            "spread",
+            "-p",
+            "127.0.0.1::8080",
+            "--",
+            "web",
+        ]);
+        eventually("it listens", || cluster.good(&["logs", "it"]).contains("listening"));
+        assert_eq!(nodes_of(&cluster, "it", "web"), ["n2"]);
+        let answer = exchange(&cluster, "it", b"GET /large HTTP/1.1\r\n\r\n").unwrap();
+        assert!(answer.starts_with(b"HTTP/1.1 200") && answer.ends_with(&pattern(8 << 20)));
+        assert!(
+            exchange(&cluster, "it", b"GET /../../../etc/passwd HTTP/1.1\r\n\r\n")
+                .unwrap()
+                .starts_with(b"HTTP/1.1 403")
+        );
+        let usage = cluster.good(&["stats", "--no-stream", "--json"]);
+        let mut rows =
+            usage.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        assert!(
+            rows.any(|it| it["node"] == "n2" && it["processes"].as_u64() >= Some(2)),
+            "{usage}"
+        );
+        cluster.good(&["stop", "it"]);
+        assert_eq!(cluster.inspect("it")["exit_code"], 143);
+        cluster.good(&["rm", "it"]);
+        cluster.end();
+    }
 }
 
-#[test]
-fn a_guest_on_one_node_outlives_its_daemon() {
-    needs_containers!();
-    let cluster = Cluster::new("1");
-    build_native(&Path::new(EXAMPLES).join("web.rs"), &cluster.0);
-    write(&cluster.0, "index.html", "page");
-    cluster.good(&[
-        "run",
-        "-d",
-        "--name",
-        "it",
-        "--vos",
-        "native",
-        "-p",
-        "127.0.0.1::8080",
-        "--",
-        "web",
-    ]);
-    eventually("it listens", || cluster.good(&["logs", "it"]).contains("listening"));
-    cluster.0.kill_daemon();
-    assert!(exchange(&cluster, "it", b"GET / HTTP/1.1\r\n\r\n").unwrap().ends_with(b"page"));
-    cluster.good(&["rm", "-f", "it"]);
-    cluster.end();
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_guest_on_one_node_outlives_its_daemon() {
+        needs_containers!();
+        let cluster = Cluster::new("1");
+        build_native(&Path::new(EXAMPLES).join("web.rs"), &cluster.0);
+        write(&cluster.0, "index.html", "page");
+        cluster.good(&[
+            "run",
+            "-d",
+            "--name",
+            "it",
+            "--vos",
+            "native",
+            "-p",
+            "127.0.0.1::8080",
+            "--",
+            "web",
+        ]);
+        eventually("it listens", || cluster.good(&["logs", "it"]).contains("listening"));
+        cluster.0.kill_daemon();
+        assert!(exchange(&cluster, "it", b"GET / HTTP/1.1\r\n\r\n").unwrap().ends_with(b"page"));
+        cluster.good(&["rm", "-f", "it"]);
+        cluster.end();
+    }
 }

@@ -9,21 +9,6 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
-fn a_command_has_real_root_and_its_own_streams_and_status() {
-    needs_guests!(Uml);
-    let world = World::new();
-    write(&world, "input", pattern(2 << 20));
-    let script = r#"mount -t tmpfs none /mnt && /sbin/modprobe dummy && cat >/mnt/copy && cp /mnt/copy output &&
-        yes | head -n 1 >/dev/stderr && echo "$A $(grep -c ^dummy /proc/modules) $(grep -c hostfs /proc/mounts)"; exit 3"#;
-    let mut command = world.dvs(&["run", "--vos", "uml", "-e", "A=a b", "--", "sh", "-c", script]);
-    command.stdin(File::open(world.work().join("input")).unwrap());
-    let ran = finish(command);
-    assert_eq!((ran.code, &*ran.out, &*ran.err), (3, "a b 1 2\n", "y\n"));
-    assert!(fs::read(world.work().join("output")).unwrap() == pattern(2 << 20));
-    world.nothing_left();
-}
-
-#[test]
 fn vector_registers_survive_thread_switches_and_signals() {
     needs_guests!(Uml);
     if !is_x86_feature_detected!("avx") {
@@ -171,4 +156,24 @@ fn every_failure_is_one_line() {
         run(&["-m", "64m"], unkillable).complains(137, &["out of memory", "kernel stopped"]);
     }
     world.nothing_left();
+}
+
+mod claims {
+    use super::*;
+
+    #[test]
+    fn a_command_has_real_root_and_its_own_streams_and_status() {
+        needs_guests!(Uml);
+        let world = World::new();
+        write(&world, "input", pattern(2 << 20));
+        let script = r#"mount -t tmpfs none /mnt && /sbin/modprobe dummy && cat >/mnt/copy && cp /mnt/copy output &&
+        yes | head -n 1 >/dev/stderr && echo "$A $(grep -c ^dummy /proc/modules) $(grep -c hostfs /proc/mounts)"; exit 3"#;
+        let mut command =
+            world.dvs(&["run", "--vos", "uml", "-e", "A=a b", "--", "sh", "-c", script]);
+        command.stdin(File::open(world.work().join("input")).unwrap());
+        let ran = finish(command);
+        assert_eq!((ran.code, &*ran.out, &*ran.err), (3, "a b 1 2\n", "y\n"));
+        assert!(fs::read(world.work().join("output")).unwrap() == pattern(2 << 20));
+        world.nothing_left();
+    }
 }

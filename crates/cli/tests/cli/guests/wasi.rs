@@ -89,34 +89,6 @@ fn a_module_sees_its_working_directory_and_volumes_only() {
 }
 
 #[test]
-fn instances_share_one_tree_and_one_compilation() {
-    needs_guests!(Wasi);
-    let world = World::new();
-    // Each appends its 27 bytes of variables to a file, and waits until that has those of all three.
-    let module = command(
-        "(drop (call $path_open (i32.const 3) (i32.const 0) (i32.const 32) (i32.const 6) (i32.const 1)
-           (i64.const 66) (i64.const 0) (i32.const 1) (i32.const 16)))
-         (call $write_environment (i32.load (i32.const 16)))
-         (loop $wait
-           (drop (call $fd_filestat_get (i32.load (i32.const 16)) (i32.const 64)))
-           (br_if $wait (i32.lt_u (i32.load (i32.const 96)) (i32.const 81))))",
-    );
-    let entries = || -> Vec<u64> {
-        let cache = fs::read_dir(world.state_folder().join("cache/wasi-1")).unwrap();
-        cache.map(|entry| entry.unwrap().metadata().unwrap().ino()).collect()
-    };
-    let ran = run(&world, &["--nodes", "3", "--instances", "3", "--stats"], &module);
-    assert!(ran.code == 0 && ran.err.matches(": 1 programs placed").count() == 2, "{ran:?}");
-    let shared = fs::read_to_string(world.work().join("shared")).unwrap();
-    assert!((0..3).all(|rank| shared.contains(&format!("DVS_RANK={rank}\0"))), "{shared:?}");
-    let compiled = entries();
-    assert_eq!(compiled.len(), 1);
-    run(&world, &[], &module).good();
-    assert_eq!(entries(), compiled, "the module was compiled again");
-    nothing_left_but_the_cache(&world);
-}
-
-#[test]
 fn concurrent_appends_of_instances_all_arrive_and_sync_flags_are_refused() {
     needs_guests!(Wasi);
     let world = World::new();
@@ -195,4 +167,36 @@ fn a_module_above_its_memory_limit_is_one_line() {
     let fill = "(drop (memory.grow (i32.const 16000))) (memory.fill (i32.const 0) (i32.const 1) (i32.const 1000000000))";
     run(&world, &["-m", "96m"], &command(fill)).complains(137, &["memory", "--memory"]);
     nothing_left_but_the_cache(&world);
+}
+
+mod claims {
+    use super::*;
+
+    #[test]
+    fn instances_share_one_tree_and_one_compilation() {
+        needs_guests!(Wasi);
+        let world = World::new();
+        // Each appends its 27 bytes of variables to a file, and waits until that has those of all three.
+        let module = command(
+        "(drop (call $path_open (i32.const 3) (i32.const 0) (i32.const 32) (i32.const 6) (i32.const 1)
+           (i64.const 66) (i64.const 0) (i32.const 1) (i32.const 16)))
+         (call $write_environment (i32.load (i32.const 16)))
+         (loop $wait
+           (drop (call $fd_filestat_get (i32.load (i32.const 16)) (i32.const 64)))
+           (br_if $wait (i32.lt_u (i32.load (i32.const 96)) (i32.const 81))))",
+    );
+        let entries = || -> Vec<u64> {
+            let cache = fs::read_dir(world.state_folder().join("cache/wasi-1")).unwrap();
+            cache.map(|entry| entry.unwrap().metadata().unwrap().ino()).collect()
+        };
+        let ran = run(&world, &["--nodes", "3", "--instances", "3", "--stats"], &module);
+        assert!(ran.code == 0 && ran.err.matches(": 1 programs placed").count() == 2, "{ran:?}");
+        let shared = fs::read_to_string(world.work().join("shared")).unwrap();
+        assert!((0..3).all(|rank| shared.contains(&format!("DVS_RANK={rank}\0"))), "{shared:?}");
+        let compiled = entries();
+        assert_eq!(compiled.len(), 1);
+        run(&world, &[], &module).good();
+        assert_eq!(entries(), compiled, "the module was compiled again");
+        nothing_left_but_the_cache(&world);
+    }
 }

@@ -126,18 +126,6 @@ fn has_module(name: &str) -> bool {
     is_there
 }
 
-#[test]
-fn a_multiprocessing_pool_spreads() {
-    needs_python!();
-    spreads("python3 pools.py fork 0.1");
-}
-
-#[test]
-fn a_process_pool_executor_spreads() {
-    needs_python!();
-    spreads("python3 pools.py executor 0.1");
-}
-
 /// Runs a pool whose workers are new programs, until `check` returns. It must print `ok`.
 fn with_spawned_pool(cluster: Cluster, options: &[&str], pool: &str, check: impl FnOnce(&Cluster)) {
     let options = [&BALANCED[..], options].concat();
@@ -154,25 +142,6 @@ fn nodes_of(cluster: &Cluster, word: &str) -> BTreeSet<String> {
     let rows = cluster.0.output(&["ps", "it", "--json"]).json();
     let rows = rows.as_array().unwrap().iter().filter(|it| it.to_string().contains(word));
     rows.map(|it| it["node"].to_string()).collect()
-}
-
-#[test]
-fn joblib_spreads() {
-    needs_python!();
-    if has_module("joblib") {
-        with_spawned_pool(Cluster::new("3"), &[], "joblib 0.1", |cluster| {
-            patiently("workers run on two nodes", || nodes_of(cluster, "LokyProcess").len() > 1);
-        });
-    }
-}
-
-#[test]
-fn a_spawned_pool_spreads_and_returns_if_its_tasks_are_short() {
-    needs_python!();
-    with_spawned_pool(Cluster::new("3"), &[], "spawn-executor 0", |cluster| {
-        patiently("a worker has moved", || !migrations(cluster).is_empty());
-        assert_eq!(migrations(cluster)[0]["reason"], "slower after its last move");
-    });
 }
 
 #[test]
@@ -196,26 +165,6 @@ fn a_container_whose_nodes_could_miss_stores_is_not_balanced() {
 fn workers_have_stayed(cluster: &Cluster) {
     let nodes = nodes_of(cluster, "spawn_main");
     assert_eq!((nodes.len(), nodes), (1, nodes_of(cluster, "pools.py")));
-}
-
-#[test]
-fn a_numpy_pool_spreads() {
-    needs_python!();
-    if has_module("numpy") {
-        spreads("python3 pools.py numpy 0.1");
-    }
-}
-
-#[test]
-fn gunicorn_spreads() {
-    needs_python!();
-    if has_module("gunicorn") {
-        // The clients are pinned, so that only workers move.
-        spreads(
-            "exec python3 -m gunicorn -w3 --log-level warning prefork & \
-             taskset 1 python3 prefork.py 8000 $! && wait",
-        );
-    }
 }
 
 #[test]
@@ -289,11 +238,73 @@ fn a_node_that_is_short_of_memory_gives_a_process_away() {
     cluster.end();
 }
 
-#[test]
-fn the_balancing_example_runs() {
-    needs_python!();
-    let world = World::new();
-    let ran = crate::world::run_example("balancing");
-    assert!(ran.code == 0 && ran.err.contains("migrated from"), "{ran:?}");
-    world.nothing_left();
+mod claims {
+    use super::*;
+
+    #[test]
+    fn a_multiprocessing_pool_spreads() {
+        needs_python!();
+        spreads("python3 pools.py fork 0.1");
+    }
+}
+
+/// These keep the nodes busy until the balancer has moved workers.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn a_process_pool_executor_spreads() {
+        needs_python!();
+        spreads("python3 pools.py executor 0.1");
+    }
+
+    #[test]
+    fn joblib_spreads() {
+        needs_python!();
+        if has_module("joblib") {
+            with_spawned_pool(Cluster::new("3"), &[], "joblib 0.1", |cluster| {
+                patiently("workers run on two nodes", || {
+                    nodes_of(cluster, "LokyProcess").len() > 1
+                });
+            });
+        }
+    }
+
+    #[test]
+    fn a_spawned_pool_spreads_and_returns_if_its_tasks_are_short() {
+        needs_python!();
+        with_spawned_pool(Cluster::new("3"), &[], "spawn-executor 0", |cluster| {
+            patiently("a worker has moved", || !migrations(cluster).is_empty());
+            assert_eq!(migrations(cluster)[0]["reason"], "slower after its last move");
+        });
+    }
+
+    #[test]
+    fn a_numpy_pool_spreads() {
+        needs_python!();
+        if has_module("numpy") {
+            spreads("python3 pools.py numpy 0.1");
+        }
+    }
+
+    #[test]
+    fn gunicorn_spreads() {
+        needs_python!();
+        if has_module("gunicorn") {
+            // The clients are pinned, so that only workers move.
+            spreads(
+                "exec python3 -m gunicorn -w3 --log-level warning prefork & \
+             taskset 1 python3 prefork.py 8000 $! && wait",
+            );
+        }
+    }
+
+    #[test]
+    fn the_balancing_example_runs() {
+        needs_python!();
+        let world = World::new();
+        let ran = crate::world::run_example("balancing");
+        assert!(ran.code == 0 && ran.err.contains("migrated from"), "{ran:?}");
+        world.nothing_left();
+    }
 }

@@ -42,29 +42,6 @@ fn finish(cluster: Cluster, checkpoints: &[&str]) {
 }
 
 #[test]
-fn a_container_of_one_node_returns_to_an_earlier_state_with_its_files() {
-    needs_containers!();
-    let cluster = Cluster::new("1");
-    start(&cluster, &["--restart", "on-failure"], "python3 state.py; exit");
-    cluster.good(&["checkpoint", "create", "--leave-running", "it", "early"]);
-    await_progress(&cluster);
-    cluster.good(&["exec", "it", "touch", "/tmp/later"]);
-    cluster.good(&["checkpoint", "create", "it", "late"]);
-    assert_eq!(cluster.inspect("it")["state"], "exited");
-    for (name, has_file) in [("late", true), ("early", false)] {
-        // TERM would end the shell first, and the guest would rightly report a new parent.
-        cluster.good(&["stop", "--signal", "KILL", "it"]);
-        cluster.good(&["start", "--checkpoint", name, "it"]);
-        await_progress(&cluster);
-        assert_eq!(
-            cluster.0.output(&["exec", "it", "test", "-e", "/tmp/later"]).code == 0,
-            has_file
-        );
-    }
-    finish(cluster, &["early", "late"]);
-}
-
-#[test]
 fn processes_of_all_nodes_resume_after_a_restart_of_all_nodes() {
     needs_containers!();
     let cluster = Cluster::new("3");
@@ -416,4 +393,31 @@ fn a_home_moves_with_programs_that_other_nodes_have_placed_on_it() {
     assert_eq!(sleepers(), before);
     cluster.good(&["rm", "-f", "it"]);
     cluster.end();
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_container_of_one_node_returns_to_an_earlier_state_with_its_files() {
+        needs_containers!();
+        let cluster = Cluster::new("1");
+        start(&cluster, &["--restart", "on-failure"], "python3 state.py; exit");
+        cluster.good(&["checkpoint", "create", "--leave-running", "it", "early"]);
+        await_progress(&cluster);
+        cluster.good(&["exec", "it", "touch", "/tmp/later"]);
+        cluster.good(&["checkpoint", "create", "it", "late"]);
+        assert_eq!(cluster.inspect("it")["state"], "exited");
+        for (name, has_file) in [("late", true), ("early", false)] {
+            // TERM would end the shell first, and the guest would rightly report a new parent.
+            cluster.good(&["stop", "--signal", "KILL", "it"]);
+            cluster.good(&["start", "--checkpoint", name, "it"]);
+            await_progress(&cluster);
+            assert_eq!(
+                cluster.0.output(&["exec", "it", "test", "-e", "/tmp/later"]).code == 0,
+                has_file
+            );
+        }
+        finish(cluster, &["early", "late"]);
+    }
 }

@@ -91,15 +91,6 @@ fn a_checkpoint_holds_what_a_tree_shares() {
 }
 
 #[test]
-fn state_moves_exactly_or_the_move_is_refused() {
-    needs_python!();
-    let cluster = Cluster::new("3");
-    let perform = |pid: &str, to: &str| migrate(&cluster, pid, to);
-    assert_eq!(serve(&cluster, &["--tmpfs", "/scratch"], "python3 exact.py", perform).0, "ok\n");
-    cluster.end();
-}
-
-#[test]
 fn relative_timeouts_expire_under_repeated_moves_and_checkpoints() {
     needs_python!();
     let cluster = Cluster::new("3");
@@ -272,15 +263,24 @@ fn random_programs_print_the_same_after_moves_and_checkpoints() {
     compare(521..522, "n2 checkpoint");
 }
 
-/// Half of the seeds end their route at the origin, and half in a checkpoint.
-#[test]
-fn a_thousand_random_programs_with_returns() {
-    needs_python!();
-    compare(0..500, "n2 n1");
-}
+mod long {
+    use super::*;
 
-#[test]
-fn a_thousand_random_programs_with_checkpoints() {
-    needs_python!();
-    compare(500..1000, "n2 checkpoint");
+    #[test]
+    fn state_moves_exactly_or_the_move_is_refused() {
+        needs_python!();
+        let cluster = Cluster::new("3");
+        let perform = |pid: &str, to: &str| migrate(&cluster, pid, to);
+        assert_eq!(
+            serve(&cluster, &["--tmpfs", "/scratch"], "python3 exact.py", perform).0,
+            "ok\n"
+        );
+        cluster.end();
+    }
+
+    // Half of the seeds end their route at the origin, and half in a checkpoint.
+    ten_parts!(a_thousand_random_programs_print_the_same, |part: usize| {
+        needs_python!();
+        compare(100 * part..100 * (part + 1), if part < 5 { "n2 n1" } else { "n2 checkpoint" });
+    });
 }

@@ -1,7 +1,7 @@
 //! Seeded faults during moves between hosts. `DVS_SEED=n` replays one choice of fault and timing.
 
 use super::copy_guests;
-use crate::hosts::{all_linked, daemon, kill, needs_hosts};
+use crate::cluster::hosts::{all_linked, daemon, kill, needs_hosts};
 use crate::world::net::{self, Net};
 use crate::world::{Ran, World, eventually, serving_shims, wait};
 use rand::rngs::StdRng;
@@ -219,14 +219,17 @@ fn inject(seeds: std::ops::Range<u64>) {
     net.end();
 }
 
-#[test]
-fn a_sample_of_faults_never_doubles_a_process() {
-    needs_hosts!();
-    inject(0..5);
-}
+mod cluster {
+    use super::*;
 
-#[test]
-fn two_hundred_faults_never_double_a_process() {
-    needs_hosts!();
-    inject(0..200);
+    #[test]
+    fn a_sample_of_faults_never_doubles_a_process() {
+        needs_hosts!();
+        inject(0..5);
+    }
+
+    ten_parts!(two_hundred_faults_never_double_a_process, |part: u64| {
+        needs_hosts!();
+        inject(20 * part..20 * (part + 1));
+    });
 }

@@ -170,51 +170,6 @@ fn a_kernel_without_write_tracking_stops_and_copies() {
 }
 
 #[test]
-fn a_moved_process_reports_its_exit_to_its_parent() {
-    needs_containers!();
-    let cluster = Cluster::new("3");
-    let script = "sleep 1000 & echo $! >pid; until [ -e stop ]; do sleep .02; done; kill -USR1 $!; wait $! 2>&-; echo $?";
-    let guest = Guest::start(&cluster, &[], script);
-    eventually("it sleeps", || guest.row()["command"] == "sleep 1000");
-    let summary = guest.migrate("n2", &[]);
-    assert!(
-        summary.good().starts_with(&format!("moved process {} from n1 to n2: ", guest.pid)),
-        "{summary:?}"
-    );
-    assert!(guest.migrate("n2", &[]).good().contains("already runs on n2"));
-    assert!(cluster.good(&["ps", "it", "--why"]).contains("migrated from n1"));
-    assert_eq!(guest.finish().good(), format!("{}\n", 128 + libc::SIGUSR1));
-    cluster.end();
-}
-
-#[test]
-fn an_ordinary_user_migrates_and_checkpoints() {
-    needs_containers!();
-    if dvs_sys::process::effective_ids().0 != 0 {
-        return println!("SKIPPED: every other test runs as an ordinary user here already");
-    }
-    let world = World::new();
-    copy_guests(&world);
-    // The user gets the folders, a copy of dvs and a /dev/fuse in a private mount namespace.
-    let script = r#"cp "$0" ../dvs && chown -R 1234:1234 .. &&
-        mount -t tmpfs -o mode=755,dev none /mnt && mknod -m 666 /mnt/fuse c 10 229 &&
-        mount --bind /mnt/fuse /dev/fuse &&
-        HOME=$PWD PATH=/usr/bin exec setpriv --reuid 1234 --regid 1234 --clear-groups sh rootless.sh ../dvs"#;
-    let mut command = std::process::Command::new("unshare");
-    command.args(["--mount", "sh", "-c", script, env!("CARGO_BIN_EXE_dvs")]);
-    command.env("DVS_RUN_DIR", world.run_folder()).env("DVS_STATE_DIR", world.state_folder());
-    command.current_dir(world.work());
-    assert_eq!(finish(command).good(), "0\nok\n");
-    let moves = fs::read_to_string(world.work().join("moves")).unwrap();
-    assert_eq!(
-        moves.contains(r#""rounds": 0"#),
-        !dvs_sys::features::Features::get().pagemap_scan,
-        "{moves}"
-    );
-    world.nothing_left();
-}
-
-#[test]
 fn the_example_runs() {
     needs_python!();
     let world = World::new();
@@ -222,4 +177,57 @@ fn the_example_runs() {
     assert!(ran.code == 0 && ran.out.contains("from n2 to n3"), "{ran:?}");
     assert_eq!(ran.out.matches(" counts ").count(), 2, "{ran:?}");
     world.nothing_left();
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_moved_process_reports_its_exit_to_its_parent() {
+        needs_containers!();
+        let cluster = Cluster::new("3");
+        let script = "sleep 1000 & echo $! >pid; until [ -e stop ]; do sleep .02; done; kill -USR1 $!; wait $! 2>&-; echo $?";
+        let guest = Guest::start(&cluster, &[], script);
+        eventually("it sleeps", || guest.row()["command"] == "sleep 1000");
+        let summary = guest.migrate("n2", &[]);
+        assert!(
+            summary.good().starts_with(&format!("moved process {} from n1 to n2: ", guest.pid)),
+            "{summary:?}"
+        );
+        assert!(guest.migrate("n2", &[]).good().contains("already runs on n2"));
+        assert!(cluster.good(&["ps", "it", "--why"]).contains("migrated from n1"));
+        assert_eq!(guest.finish().good(), format!("{}\n", 128 + libc::SIGUSR1));
+        cluster.end();
+    }
+}
+
+mod claims {
+    use super::*;
+
+    #[test]
+    fn an_ordinary_user_migrates_and_checkpoints() {
+        needs_containers!();
+        if dvs_sys::process::effective_ids().0 != 0 {
+            return println!("SKIPPED: every other test runs as an ordinary user here already");
+        }
+        let world = World::new();
+        copy_guests(&world);
+        // The user gets the folders, a copy of dvs and a /dev/fuse in a private mount namespace.
+        let script = r#"cp "$0" ../dvs && chown -R 1234:1234 .. &&
+        mount -t tmpfs -o mode=755,dev none /mnt && mknod -m 666 /mnt/fuse c 10 229 &&
+        mount --bind /mnt/fuse /dev/fuse &&
+        HOME=$PWD PATH=/usr/bin exec setpriv --reuid 1234 --regid 1234 --clear-groups sh rootless.sh ../dvs"#;
+        let mut command = std::process::Command::new("unshare");
+        command.args(["--mount", "sh", "-c", script, env!("CARGO_BIN_EXE_dvs")]);
+        command.env("DVS_RUN_DIR", world.run_folder()).env("DVS_STATE_DIR", world.state_folder());
+        command.current_dir(world.work());
+        assert_eq!(finish(command).good(), "0\nok\n");
+        let moves = fs::read_to_string(world.work().join("moves")).unwrap();
+        assert_eq!(
+            moves.contains(r#""rounds": 0"#),
+            !dvs_sys::features::Features::get().pagemap_scan,
+            "{moves}"
+        );
+        world.nothing_left();
+    }
 }

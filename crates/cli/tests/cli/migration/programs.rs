@@ -19,31 +19,6 @@ fn moves(program: &str, options: &[&str], script: &str, migrate: &[&str]) {
 }
 
 #[test]
-fn redis_serves_a_client_inside_and_one_at_a_published_port() {
-    needs_containers!();
-    if !std::path::Path::new("/usr/bin/redis-server").exists() {
-        println!("SKIPPED: redis-server is not installed");
-        return;
-    }
-    let cluster = crate::world::cluster::Cluster::new("3");
-    let script = "redis-server --save '' --protected-mode no >/dev/null & python3 clients.py redis 6379 inside $!";
-    let guest = super::Guest::start(
-        &cluster,
-        &["-p", "127.0.0.1:0:6379"],
-        &format!("{script}; until [ -e outside ]; do sleep .02; done"),
-    );
-    let published = cluster.good(&["port", "it"]);
-    let mut client = Command::new("python3");
-    client
-        .args(["clients.py", "redis", published.trim().rsplit(':').next().unwrap(), "outside"])
-        .current_dir(cluster.0.work());
-    let outside = client.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    assert_eq!(guest.travel(&super::ROUTE, &[]).0.good(), "ok\n");
-    assert_eq!(wait(outside).good(), "ok\n");
-    cluster.end();
-}
-
-#[test]
 fn an_asyncio_server_keeps_its_connections_and_takes_new_ones() {
     moves(
         "python3",
@@ -137,4 +112,33 @@ fn a_tree_moves_while_one_of_its_programs_is_being_launched() {
     assert_eq!(guest.row()["node"], "n2");
     assert_eq!(guest.finish().good(), "ok\n");
     cluster.end();
+}
+
+mod claims {
+    use super::*;
+
+    #[test]
+    fn redis_serves_a_client_inside_and_one_at_a_published_port() {
+        needs_containers!();
+        if !std::path::Path::new("/usr/bin/redis-server").exists() {
+            println!("SKIPPED: redis-server is not installed");
+            return;
+        }
+        let cluster = crate::world::cluster::Cluster::new("3");
+        let script = "redis-server --save '' --protected-mode no >/dev/null & python3 clients.py redis 6379 inside $!";
+        let guest = super::Guest::start(
+            &cluster,
+            &["-p", "127.0.0.1:0:6379"],
+            &format!("{script}; until [ -e outside ]; do sleep .02; done"),
+        );
+        let published = cluster.good(&["port", "it"]);
+        let mut client = Command::new("python3");
+        client
+            .args(["clients.py", "redis", published.trim().rsplit(':').next().unwrap(), "outside"])
+            .current_dir(cluster.0.work());
+        let outside = client.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        assert_eq!(guest.travel(&crate::migration::ROUTE, &[]).0.good(), "ok\n");
+        assert_eq!(wait(outside).good(), "ok\n");
+        cluster.end();
+    }
 }

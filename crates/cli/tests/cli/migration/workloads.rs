@@ -56,11 +56,6 @@ fn moves(workload: &str, probe: &str) {
 }
 
 #[test]
-fn postgres_moves_under_pgbench() {
-    moves("postgres", "[ $(id -u) = 0 ] && ls /usr/lib/postgresql/*/bin/pgbench");
-}
-
-#[test]
 fn numpy_moves_in_mid_work() {
     moves("numpy", "python3 -c 'import numpy'");
 }
@@ -88,4 +83,14 @@ fn asyncio_moves_in_mid_work() {
 #[test]
 fn tmux_moves_in_mid_work() {
     moves("terminal", "command -v tmux");
+}
+
+/// initdb needs many seconds of CPU time in the file server.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn postgres_moves_under_pgbench() {
+        moves("postgres", "[ $(id -u) = 0 ] && ls /usr/lib/postgresql/*/bin/pgbench");
+    }
 }

@@ -1,7 +1,7 @@
 //! A container's network under load, attack and faults, and over several hosts. The programs are the
 //! scripts beside this file.
 
-mod hosts;
+mod cluster;
 mod outside;
 
 use crate::world::cluster::Cluster;
@@ -75,31 +75,6 @@ fn ephemeral_ports_run_out_as_in_linux_and_come_back() {
         return println!("SKIPPED: needs 19,000 descriptors for a process (ulimit -Hn)");
     }
     wait(script(&world, &["exhausted.py"])).good();
-    world.nothing_left();
-}
-
-#[test]
-fn nodes_with_few_descriptors_serve_files_and_let_no_connection_wait() {
-    let Some(world) = with_scripts() else { return };
-    let mut words = vec!["short.py".to_owned()];
-    match crate::world::host_address() {
-        Some(ip) => {
-            let listener = TcpListener::bind((ip, 0)).unwrap();
-            words.extend([ip.to_string(), listener.local_addr().unwrap().port().to_string()]);
-            std::thread::spawn(move || {
-                for client in listener.incoming().flatten() {
-                    std::thread::spawn(move || std::io::copy(&mut &client, &mut &client));
-                }
-            });
-        }
-        None => {
-            println!("SKIPPED: the outside, since this machine has no address but its loopback's");
-        }
-    }
-    let run = ["run", "--nodes=2", "--place=spread", "/usr/bin/python3"];
-    let mut limited = world.dvs_with_descriptor_limit(300, &run);
-    limited.args(words);
-    wait(spawn(limited)).good();
     world.nothing_left();
 }
 
@@ -267,4 +242,36 @@ fn running_containers_join_and_leave_networks_and_a_restart_of_the_daemon_forget
     dvs("network rm shop").complains(125, &["no network is called shop"]);
     dvs("node stop --all").good();
     cluster.0.nothing_left();
+}
+
+/// This keeps a CPU busy for a third of its time limit.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn nodes_with_few_descriptors_serve_files_and_let_no_connection_wait() {
+        let Some(world) = with_scripts() else { return };
+        let mut words = vec!["short.py".to_owned()];
+        match crate::world::host_address() {
+            Some(ip) => {
+                let listener = TcpListener::bind((ip, 0)).unwrap();
+                words.extend([ip.to_string(), listener.local_addr().unwrap().port().to_string()]);
+                std::thread::spawn(move || {
+                    for client in listener.incoming().flatten() {
+                        std::thread::spawn(move || std::io::copy(&mut &client, &mut &client));
+                    }
+                });
+            }
+            None => {
+                println!(
+                    "SKIPPED: the outside, since this machine has no address but its loopback's"
+                );
+            }
+        }
+        let run = ["run", "--nodes=2", "--place=spread", "/usr/bin/python3"];
+        let mut limited = world.dvs_with_descriptor_limit(300, &run);
+        limited.args(words);
+        wait(spawn(limited)).good();
+        world.nothing_left();
+    }
 }

@@ -27,9 +27,15 @@ tests! {
     what_was_sent_before_the_end_arrives,
     a_reader_that_stalls_is_reset,
     a_reset_between_neighbours_is_one,
-    an_answer_comes_before_the_reset,
     silent_hosts_keep_nobody_from_others,
     a_port_that_does_not_accept_holds_up_no_other,
     the_next_resolver_is_asked,
     datagrams_are_answered_from_the_address_asked,
+}
+
+/// TCP guarantees nothing for data that precedes a reset. Under CPU load, the reset can overtake it.
+mod alone {
+    use super::*;
+
+    tests! { an_answer_comes_before_the_reset, }
 }

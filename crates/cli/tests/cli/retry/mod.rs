@@ -75,11 +75,6 @@ fn a_program_whose_last_output_is_lost_ends_as_killed() {
 }
 
 #[test]
-fn make_and_xargs_outlive_an_unplugged_host() {
-    crate::images::scenario(&["../failover/retry"]);
-}
-
-#[test]
 fn the_example_runs() {
     needs_containers!();
     let world = World::new();
@@ -87,4 +82,11 @@ fn the_example_runs() {
     let count = |text| ran.out.matches(text).count();
     assert!(ran.code == 0 && count("starts with pid") > 6 && count("is done") == 6, "{ran:?}");
     world.nothing_left();
+}
+
+mod cluster {
+    #[test]
+    fn make_and_xargs_outlive_an_unplugged_host() {
+        crate::world::scenario::scenario(&["../failover/retry"]);
+    }
 }

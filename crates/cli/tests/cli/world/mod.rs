@@ -12,7 +12,7 @@ pub mod net;
 use dvs_sys::{descriptor, process};
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -426,6 +426,16 @@ pub fn read_until(from: &mut (impl Read + AsFd), text: &str) -> String {
     seen
 }
 
+/// Sends a `GET` request with these header lines over a connection, and returns the whole response.
+pub fn http_get(mut connection: impl Read + Write, path: &str, headers: &str) -> String {
+    write!(
+        connection,
+        "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n"
+    )
+    .unwrap();
+    std::io::read_to_string(connection).unwrap()
+}
+
 /// An address of this machine that is not its loopback's.
 pub fn host_address() -> Option<std::net::IpAddr> {
     let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
@@ -454,3 +464,23 @@ macro_rules! needs_cgroups {
         }
     };
 }
+
+/// Splits a long seeded run into ten tests, which `./test full` deals out to its shards. `$run` gets the numbers 0 to 9.
+macro_rules! ten_parts {
+    ($name:ident, $run:expr) => {
+        ten_parts!($name, $run, part_0 0 part_1 1 part_2 2 part_3 3 part_4 4 part_5 5 part_6 6 part_7 7 part_8 8 part_9 9);
+    };
+    ($name:ident, $run:expr, $($part:ident $number:literal)*) => {
+        mod $name {
+            use super::*;
+
+            $(#[test]
+            fn $part() {
+                $run($number);
+            })*
+        }
+    };
+}
+
+// After the macros, which it uses.
+pub mod scenario;

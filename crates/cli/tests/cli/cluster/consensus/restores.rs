@@ -1,6 +1,6 @@
 //! Hosts whose state folder is restored from an older snapshot, or whose log is deleted.
 
-use crate::hosts::needs_hosts;
+use crate::cluster::hosts::needs_hosts;
 use crate::world::net::{self, Net};
 use crate::world::{World, eventually, finish};
 use std::fs;
@@ -14,7 +14,7 @@ impl Net<'_> {
 
     /// Copies the state of a running host at one instant, so that the copy belongs to the daemon's current run.
     fn snapshot_running(&self, host: u16) {
-        let pid = crate::hosts::daemon(self, host);
+        let pid = crate::cluster::hosts::daemon(self, host);
         dvs_sys::process::kill(pid, libc::SIGSTOP).unwrap();
         let mut copy = Command::new("cp");
         copy.arg("-a").args([self.state_folder(host), self.snapshot_folder(host)]);

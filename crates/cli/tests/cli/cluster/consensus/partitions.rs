@@ -1,6 +1,6 @@
 //! Links between busy daemons heal after a partition, and the status names the hosts that cannot talk meanwhile.
 
-use crate::hosts::{all_linked, daemon, needs_hosts};
+use crate::cluster::hosts::{all_linked, daemon, needs_hosts};
 use crate::world::net::{self, Net};
 use crate::world::{World, eventually, finish, read_until, wait};
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! The users, backups and restores of volumes. The scenarios are scripts in `tests/failover`.
 
-use crate::images::scenario;
+use crate::world::scenario::scenario;
 
 #[test]
 fn what_the_cluster_uses_is_not_removed() {

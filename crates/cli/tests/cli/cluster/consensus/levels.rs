@@ -1,6 +1,6 @@
 //! Compatibility levels. `DVS_TEST_LEVEL` makes this binary act as an older one.
 
-use crate::hosts::needs_hosts;
+use crate::cluster::hosts::needs_hosts;
 use crate::world::net::{self, Net};
 use crate::world::{Ran, World, eventually, finish};
 use dvs_api::level::Level;

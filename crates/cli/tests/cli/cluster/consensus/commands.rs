@@ -1,7 +1,7 @@
 //! Container commands from another host than the home.
 
 use super::signal;
-use crate::hosts::{all_linked, needs_hosts};
+use crate::cluster::hosts::{all_linked, needs_hosts};
 use crate::world::net::{self, Net};
 use crate::world::{World, eventually, finish, read_until, wait};
 use dvs_sys::terminal::{self, WindowSize};

@@ -1,6 +1,6 @@
 //! Full disks, damaged logs and compaction.
 
-use crate::hosts::needs_hosts;
+use crate::cluster::hosts::needs_hosts;
 use crate::world::net::{self, Net};
 use crate::world::{World, eventually, finish};
 use std::fs;

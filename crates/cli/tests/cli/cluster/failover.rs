@@ -1,11 +1,6 @@
 //! Replication, fail-over and moves of a home. The scenarios are the scripts in `tests/failover`.
 
-use crate::images::scenario;
-
-#[test]
-fn the_tutorial_runs_as_written() {
-    scenario(&["../failover/tutorial"]);
-}
+use crate::world::scenario::{scenario, scenario_with};
 
 #[test]
 fn the_doctor_names_what_a_cluster_lacks() {
@@ -35,11 +30,6 @@ fn two_homes_never_both_act() {
 #[test]
 fn volumes_are_rebuilt_and_repaired() {
     scenario(&["../failover/volumes"]);
-}
-
-#[test]
-fn redis_outlives_the_drain_of_each_host() {
-    scenario(&["../failover/moving"]);
 }
 
 #[test]
@@ -83,11 +73,6 @@ fn a_failed_or_hung_disk_causes_a_failover() {
 }
 
 #[test]
-fn postgres_loses_no_commit() {
-    scenario(&["../failover/postgres"]);
-}
-
-#[test]
 fn mixed_faults_lose_no_acknowledged_write() {
     scenario(&["../failover/mixed"]);
 }
@@ -103,16 +88,54 @@ fn the_tour_runs() {
 }
 
 #[test]
-fn an_interrupted_move_leaves_one_home() {
-    scenario(&["../failover/interrupted"]);
-}
-
-#[test]
-fn computations_resume_from_periodic_checkpoints() {
-    scenario(&["../failover/periodic"]);
-}
-
-#[test]
 fn a_shutdown_drains_its_node_first() {
     scenario(&["../failover/shutdown"]);
+}
+
+mod claims {
+    use super::*;
+
+    #[test]
+    fn the_tutorial_runs_as_written() {
+        scenario(&["../failover/tutorial"]);
+    }
+
+    #[test]
+    fn redis_outlives_the_drain_of_each_host() {
+        scenario(&["../failover/moving"]);
+    }
+
+    #[test]
+    fn postgres_loses_no_commit() {
+        scenario(&["../failover/postgres"]);
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_move_leaves_one_home() {
+        scenario(&["../failover/interrupted"]);
+    }
+
+    #[test]
+    fn computations_resume_from_periodic_checkpoints() {
+        scenario(&["../failover/periodic"]);
+    }
+
+    #[test]
+    fn postgres_loses_no_commit_in_thirty_losses() {
+        scenario_with(&["../failover/postgres"], &[("DVS_TEST_FAULTS", "30")]);
+    }
+
+    #[test]
+    fn fifty_hosts_suspend_their_idle_links() {
+        scenario_with(&["../failover/many-hosts"], &[("DVS_TEST_HOSTS", "50")]);
+    }
+
+    ten_parts!(two_hundred_mixed_faults_lose_no_acknowledged_write, |part: u32| {
+        let seed = (part + 1).to_string();
+        scenario_with(&["../failover/mixed"], &[("DVS_SEED", &seed), ("DVS_TEST_FAULTS", "20")]);
+    });
 }

@@ -1,6 +1,6 @@
 //! Membership, the choice of voters, verdicts on silent hosts, and recovery.
 
-use crate::hosts::{all_linked, daemon, needs_hosts};
+use crate::cluster::hosts::{all_linked, daemon, needs_hosts};
 use crate::world::net::{self, Net};
 use crate::world::{World, eventually, finish, read_until, wait};
 use serde_json::Value;
@@ -140,23 +140,6 @@ fn a_host_that_can_only_call_out_uses_keys_without_a_vote() {
 }
 
 #[test]
-fn cpu_load_causes_no_verdict() {
-    needs_hosts!();
-    let world = World::new();
-    let net = Net::new(&world, 3);
-    net.cluster_with_default_lease();
-    net.await_voters(&[1, 2, 3]);
-    let leases = || {
-        [0, 1, 2].map(|host| net.status_when(1, |status| status["hosts"][host]["state"] == "live")["hosts"][host]["epoch"].take())
-    };
-    let (before, start) = (leases(), Instant::now());
-    let spinners = vec![(); 32 * std::thread::available_parallelism().unwrap().get()];
-    dvs_pool::each(&spinners, |()| while start.elapsed() < Duration::from_secs(30) {});
-    assert_eq!(leases(), before);
-    net.end();
-}
-
-#[test]
 fn a_long_lease_keeps_a_paused_leader_and_replaces_a_lost_one() {
     needs_hosts!();
     let world = World::new();
@@ -272,4 +255,30 @@ fn a_backup_restores_a_live_cluster_a_survivor_and_a_new_cluster() {
     restore(3, "").good();
     assert_eq!(net.ok(3, "kv get colour"), "blue");
     net.end();
+}
+
+/// This saturates every CPU.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn cpu_load_causes_no_verdict() {
+        needs_hosts!();
+        let world = World::new();
+        let net = Net::new(&world, 3);
+        net.cluster_with_default_lease();
+        net.await_voters(&[1, 2, 3]);
+        let leases = || {
+            [0, 1, 2].map(|host| {
+                net.status_when(1, |status| status["hosts"][host]["state"] == "live")["hosts"][host]
+                    ["epoch"]
+                    .take()
+            })
+        };
+        let (before, start) = (leases(), Instant::now());
+        let spinners = vec![(); 32 * std::thread::available_parallelism().unwrap().get()];
+        dvs_pool::each(&spinners, |()| while start.elapsed() < Duration::from_secs(30) {});
+        assert_eq!(leases(), before);
+        net.end();
+    }
 }

@@ -1,6 +1,6 @@
 //! The cluster's record of replicated copies.
 
-use crate::hosts::needs_hosts;
+use crate::cluster::hosts::needs_hosts;
 use crate::world::net::{self, Net};
 use crate::world::{World, eventually};
 use dvs_api::client::Client;

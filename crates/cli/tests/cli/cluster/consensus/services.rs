@@ -1,7 +1,7 @@
 //! Keys, locks and groups, for operators and for programs.
 
 use super::signal;
-use crate::hosts::{all_linked, needs_hosts};
+use crate::cluster::hosts::{all_linked, needs_hosts};
 use crate::world::net::{self, Net};
 use crate::world::{World, eventually, finish, read_until, wait};
 use std::fs;

@@ -30,42 +30,6 @@ pub(crate) fn all_linked(net: &Net, hosts: &[u16], names: &[&str]) {
 }
 
 #[test]
-fn programs_run_on_other_hosts_and_files_are_at_home() {
-    needs_hosts!();
-    let world = World::new();
-    let net = Net::new(&world, 3);
-    net.cluster();
-    all_linked(&net, &[1, 2, 3], &["n1", "n2", "n3"]);
-    let script = "
-        seq 100 >numbers
-        sort -rn numbers | head -n 1
-        for i in 1 2 3 4 5 6; do ip -o -4 address show dev eth0 >/dev/null 2>&1; cat numbers | wc -l; done | sort -u
-        sh -c 'exit 7'; echo $?
-        sleep 1000 & kill $!; wait $!; echo $?
-        echo done | tee made
-        pwd";
-    let ran = net.output(
-        1,
-        &["run", "--nodes", "3", "--place", "spread", "--stats=json", "--", "sh", "-c", script],
-    );
-    let work = std::fs::canonicalize(world.work()).unwrap();
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert_eq!(ran.out, format!("100\n100\n7\n143\ndone\n{}\n", work.display()), "{ran:?}");
-    assert_eq!(std::fs::read_to_string(world.work().join("made")).unwrap(), "done\n");
-    let statistics: serde_json::Value =
-        serde_json::from_str(ran.err.lines().last().unwrap()).unwrap();
-    for node in [1, 2] {
-        let placed = statistics["nodes"][node]["placed"].as_u64().unwrap();
-        assert!(placed > 0, "{statistics}");
-    }
-    // Any host can be a home.
-    let ran = net
-        .output(3, &["run", "-w", "/tmp", "--place", "spread", "--", "sh", "-c", "echo $(uname)"]);
-    assert_eq!(ran.good(), "Linux\n");
-    net.end();
-}
-
-#[test]
 fn a_joining_node_takes_the_default_port_if_it_is_free() {
     needs_hosts!();
     let world = World::new();
@@ -500,4 +464,46 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     upgrade(2);
     assert_eq!(spanned(net.dvs(1, &[])), ["n1", "n2", "n3"]);
     net.end();
+}
+
+mod claims {
+    use super::*;
+
+    #[test]
+    fn programs_run_on_other_hosts_and_files_are_at_home() {
+        needs_hosts!();
+        let world = World::new();
+        let net = Net::new(&world, 3);
+        net.cluster();
+        all_linked(&net, &[1, 2, 3], &["n1", "n2", "n3"]);
+        let script = "
+        seq 100 >numbers
+        sort -rn numbers | head -n 1
+        for i in 1 2 3 4 5 6; do ip -o -4 address show dev eth0 >/dev/null 2>&1; cat numbers | wc -l; done | sort -u
+        sh -c 'exit 7'; echo $?
+        sleep 1000 & kill $!; wait $!; echo $?
+        echo done | tee made
+        pwd";
+        let ran = net.output(
+            1,
+            &["run", "--nodes", "3", "--place", "spread", "--stats=json", "--", "sh", "-c", script],
+        );
+        let work = std::fs::canonicalize(world.work()).unwrap();
+        assert_eq!(ran.code, 0, "{ran:?}");
+        assert_eq!(ran.out, format!("100\n100\n7\n143\ndone\n{}\n", work.display()), "{ran:?}");
+        assert_eq!(std::fs::read_to_string(world.work().join("made")).unwrap(), "done\n");
+        let statistics: serde_json::Value =
+            serde_json::from_str(ran.err.lines().last().unwrap()).unwrap();
+        for node in [1, 2] {
+            let placed = statistics["nodes"][node]["placed"].as_u64().unwrap();
+            assert!(placed > 0, "{statistics}");
+        }
+        // Any host can be a home.
+        let ran = net.output(
+            3,
+            &["run", "-w", "/tmp", "--place", "spread", "--", "sh", "-c", "echo $(uname)"],
+        );
+        assert_eq!(ran.good(), "Linux\n");
+        net.end();
+    }
 }

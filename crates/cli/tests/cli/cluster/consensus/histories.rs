@@ -1,6 +1,6 @@
 //! Checks client histories for linearizability, while daemons are killed, paused and partitioned.
 
-use crate::hosts::{daemon, needs_hosts};
+use crate::cluster::hosts::{daemon, needs_hosts};
 use crate::world::net::{self, Net};
 use crate::world::{World, finish};
 use dvs_dvk::coordination::{Client, Error, PutOptions};
@@ -230,7 +230,11 @@ fn a_sample_of_histories_is_linearizable() {
     check(10);
 }
 
-#[test]
-fn histories_under_two_hundred_faults_are_linearizable() {
-    check(200);
+mod long {
+    use super::*;
+
+    #[test]
+    fn histories_under_two_hundred_faults_are_linearizable() {
+        check(200);
+    }
 }

@@ -1,6 +1,6 @@
 //! Services on three hosts. The scenarios are the scripts in `tests/services`.
 
-use crate::images::scenario;
+use crate::world::scenario::scenario;
 
 #[test]
 fn replicas_are_placed_balanced_and_replaced() {
@@ -17,7 +17,11 @@ fn no_request_fails_through_changes_and_losses() {
     scenario(&["../services/load"]);
 }
 
-#[test]
-fn replicas_follow_the_load_and_a_compose_file() {
-    scenario(&["../services/scaling"]);
+mod claims {
+    use super::*;
+
+    #[test]
+    fn replicas_follow_the_load_and_a_compose_file() {
+        scenario(&["../services/scaling"]);
+    }
 }

@@ -184,47 +184,6 @@ fn finish_quietly(command: &mut Command) -> bool {
 }
 
 #[test]
-fn a_command_runs_on_hosts_over_ssh_and_leaves_only_the_cache() {
-    needs_servers!();
-    let world = World::new();
-    let servers = Servers::new(&world, 3);
-    servers.ready();
-    let script = "seq 50 | sort -rn | head -n 1; sh -c 'exit 3'; echo $?; echo made >made; cat made; /bin/echo end";
-    let words = [
-        "run",
-        "--hosts",
-        "b,root@c",
-        "--place",
-        "spread",
-        "--stats=json",
-        "--",
-        "sh",
-        "-c",
-        script,
-    ];
-    let ran = servers.run(&words);
-    assert_eq!((ran.code, ran.out.as_str()), (0, "50\n3\nmade\nend\n"), "{ran:?}");
-    let statistics: serde_json::Value = serde_json::from_str(ran.err.trim()).expect(&ran.err);
-    let names: Vec<_> = (0..3).map(|node| statistics["nodes"][node]["node"].clone()).collect();
-    assert_eq!(names, ["n1", "b", "c"], "{statistics}");
-    for node in [1, 2] {
-        assert!(statistics["nodes"][node]["placed"].as_u64().unwrap() > 0, "{statistics}");
-    }
-    servers.nothing_left();
-    let cached = [servers.cached(2), servers.cached(3)];
-    assert!(cached.iter().all(|files| files.len() == 1), "{cached:?}");
-    // The second time nothing is copied; an input reaches a program over there.
-    let mut command =
-        servers.dvs(&["run", "--hosts", "b", "--place", "spread", "--", "sh", "-c", "wc -l; true"]);
-    command.stdin(fs::File::open("/etc/passwd").unwrap());
-    let lines = fs::read_to_string("/etc/passwd").unwrap().lines().count();
-    assert_eq!(finish(command).good().trim(), lines.to_string());
-    assert_eq!([servers.cached(2), servers.cached(3)], cached);
-    servers.nothing_left();
-    servers.end();
-}
-
-#[test]
 fn a_host_that_is_not_reached_is_named_and_nothing_is_left() {
     needs_servers!();
     let world = World::new();
@@ -280,7 +239,7 @@ fn make_and_xargs_outlive_a_host_that_is_unplugged_under_ssh() {
     let world = World::new();
     let servers = Servers::new(&world, 3);
     servers.ready();
-    let script = include_str!("../../../../tests/failover/retry-jobs.sh");
+    let script = include_str!("../../../../../tests/failover/retry-jobs.sh");
     fs::write(world.work().join("retry-jobs.sh"), script).unwrap();
     let step = |name| {
         let mut command = Command::new("sh");
@@ -358,32 +317,86 @@ fn old_copies_leave_the_cache() {
     servers.end();
 }
 
-#[test]
-fn hosts_are_added_started_again_and_commanded_over_ssh() {
-    needs_servers!();
-    let world = World::new();
-    let servers = Servers::new(&world, 3);
-    servers.ready();
-    servers.run(&["node", "add", "behind"]).complains(125, &["host behind", "--listen"]);
-    servers.run(&["node", "add", "b", "c", "--name", "x"]).complains(125, &["single host"]);
-    let added = servers.run(&["node", "add", "root@b"]);
-    added.complains(0, &["created a cluster", "10.77.0.1:7117"]);
-    assert!(added.out.starts_with("NODE ") && added.out.contains("\nb "), "{added:?}");
-    servers.run(&["node", "add", "c", "--name", "b"]).complains(125, &["host c", "--name"]);
-    servers.net.output(3, &["node", "start", "--listen", &Net::address(3)]).good();
-    servers.run(&["node", "add", "c"]).complains(125, &["host c", "another cluster"]);
-    servers.net.output(3, &["node", "stop", "--all"]).good();
-    servers.net.output(3, &["node", "leave", "--force"]).good();
-    let first = servers.run(&["node", "add", "--json", "c"]).json();
+mod claims {
+    use super::*;
 
-    let far = format!("ssh://root@b{}", servers.cached(2)[0].0.display());
-    assert_eq!(servers.run(&["--host", &far, "node", "stop", "--all"]).good(), "b\n");
-    let again = servers.run(&["node", "add", "--json", "b", "c"]).json();
-    assert!(again[0]["node"] == "b" && again[1]["id"] == first[0]["id"], "{again}");
-    assert_ne!(again[1]["pid"], first[0]["pid"], "it is replaced");
-    let run = ["run", "--nodes", "3", "--place", "spread", "sh", "-c", "sh -c 'uname | cat'"];
-    assert_eq!(servers.run(&run).good(), "Linux\n");
-    assert_eq!(servers.run(&["node", "rotate", "--json"]).json()["rotated"], true);
-    assert_eq!(servers.run(&["node", "rm", "--json", "c"]).json()["removed"][0], "c");
-    servers.end();
+    #[test]
+    fn a_command_runs_on_hosts_over_ssh_and_leaves_only_the_cache() {
+        needs_servers!();
+        let world = World::new();
+        let servers = Servers::new(&world, 3);
+        servers.ready();
+        let script = "seq 50 | sort -rn | head -n 1; sh -c 'exit 3'; echo $?; echo made >made; cat made; /bin/echo end";
+        let words = [
+            "run",
+            "--hosts",
+            "b,root@c",
+            "--place",
+            "spread",
+            "--stats=json",
+            "--",
+            "sh",
+            "-c",
+            script,
+        ];
+        let ran = servers.run(&words);
+        assert_eq!((ran.code, ran.out.as_str()), (0, "50\n3\nmade\nend\n"), "{ran:?}");
+        let statistics: serde_json::Value = serde_json::from_str(ran.err.trim()).expect(&ran.err);
+        let names: Vec<_> = (0..3).map(|node| statistics["nodes"][node]["node"].clone()).collect();
+        assert_eq!(names, ["n1", "b", "c"], "{statistics}");
+        for node in [1, 2] {
+            assert!(statistics["nodes"][node]["placed"].as_u64().unwrap() > 0, "{statistics}");
+        }
+        servers.nothing_left();
+        let cached = [servers.cached(2), servers.cached(3)];
+        assert!(cached.iter().all(|files| files.len() == 1), "{cached:?}");
+        // The second time nothing is copied; an input reaches a program over there.
+        let mut command = servers.dvs(&[
+            "run",
+            "--hosts",
+            "b",
+            "--place",
+            "spread",
+            "--",
+            "sh",
+            "-c",
+            "wc -l; true",
+        ]);
+        command.stdin(fs::File::open("/etc/passwd").unwrap());
+        let lines = fs::read_to_string("/etc/passwd").unwrap().lines().count();
+        assert_eq!(finish(command).good().trim(), lines.to_string());
+        assert_eq!([servers.cached(2), servers.cached(3)], cached);
+        servers.nothing_left();
+        servers.end();
+    }
+
+    #[test]
+    fn hosts_are_added_started_again_and_commanded_over_ssh() {
+        needs_servers!();
+        let world = World::new();
+        let servers = Servers::new(&world, 3);
+        servers.ready();
+        servers.run(&["node", "add", "behind"]).complains(125, &["host behind", "--listen"]);
+        servers.run(&["node", "add", "b", "c", "--name", "x"]).complains(125, &["single host"]);
+        let added = servers.run(&["node", "add", "root@b"]);
+        added.complains(0, &["created a cluster", "10.77.0.1:7117"]);
+        assert!(added.out.starts_with("NODE ") && added.out.contains("\nb "), "{added:?}");
+        servers.run(&["node", "add", "c", "--name", "b"]).complains(125, &["host c", "--name"]);
+        servers.net.output(3, &["node", "start", "--listen", &Net::address(3)]).good();
+        servers.run(&["node", "add", "c"]).complains(125, &["host c", "another cluster"]);
+        servers.net.output(3, &["node", "stop", "--all"]).good();
+        servers.net.output(3, &["node", "leave", "--force"]).good();
+        let first = servers.run(&["node", "add", "--json", "c"]).json();
+
+        let far = format!("ssh://root@b{}", servers.cached(2)[0].0.display());
+        assert_eq!(servers.run(&["--host", &far, "node", "stop", "--all"]).good(), "b\n");
+        let again = servers.run(&["node", "add", "--json", "b", "c"]).json();
+        assert!(again[0]["node"] == "b" && again[1]["id"] == first[0]["id"], "{again}");
+        assert_ne!(again[1]["pid"], first[0]["pid"], "it is replaced");
+        let run = ["run", "--nodes", "3", "--place", "spread", "sh", "-c", "sh -c 'uname | cat'"];
+        assert_eq!(servers.run(&run).good(), "Linux\n");
+        assert_eq!(servers.run(&["node", "rotate", "--json"]).json()["rotated"], true);
+        assert_eq!(servers.run(&["node", "rm", "--json", "c"]).json()["removed"][0], "c");
+        servers.end();
+    }
 }
