@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// How long a request waits for a leader, beyond the election delay.
+/// How long a request waits for a leader.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
 /// How long it waits for a leader that answers heartbeats but commits slowly.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(15);
@@ -115,7 +115,7 @@ impl Coordinator {
     pub(super) async fn forward(self: &Arc<Self>, call: Call) -> Result<Vec<u8>, Failure> {
         let start = Instant::now();
         let mut retrying = self.retry(call.clone());
-        let mut limit = TIMEOUT + self.election_delay() + call.delay();
+        let mut limit = TIMEOUT + call.delay();
         loop {
             match timeout(limit, &mut retrying).await {
                 Ok(result) => return Ok(result),

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// Without a renewal for this long, the host has lost contact with the leader.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A lock with the default time to live, 10 s, must outlast an election.
+/// An election must end within a request's timeout, and before a lock with the default time to live is lost.
 const MAX_ELECTION_DELAY: Duration = Duration::from_secs(3);
 
 /// How long after a renewal a voter does not campaign. Raft's own timeout is an eighth of the default lease, and this
@@ -66,11 +66,6 @@ impl Coordinator {
     /// Whether a leader has answered recently.
     pub fn is_in_contact(&self) -> bool {
         lock(&self.lease).age() < CONTACT_TIMEOUT
-    }
-
-    /// How much later than by default the voters replace a silent leader.
-    pub(super) fn election_delay(&self) -> Duration {
-        election_delay(lock(&self.lease).ttl)
     }
 
     pub(super) async fn send_heartbeats(self: Arc<Self>) {
