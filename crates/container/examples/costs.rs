@@ -1,5 +1,5 @@
 //! What starting a container and a program in it costs here: minimum and median, microseconds.
-//! `cargo run --profile test-fast -p dvs-container --example costs [ROUNDS]`
+//! `cargo run --release -p dvs-container --example costs [ROUNDS]`
 
 #![forbid(unsafe_code)]
 
