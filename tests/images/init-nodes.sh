@@ -3,14 +3,14 @@
 make_base
 load base
 dvs node start --count 2 >/dev/null
-run() { dvs run --pull never --image docker://base --place spread --tmpfs /node "$@"; }
+run() { dvs run --pull never --image docker://base --place spread "$@"; }
 # Runs a command with pipes that belong to the user of dvs, as those of that user's shell would.
 own_pipes() { for fd in 0 1; do [ ! -p /dev/fd/$fd ] || chown --reference . /dev/fd/$fd; done; "$@"; }
 size() { own_pipes "$@" | wc -c; }
-# Runs a command in a shell on the second node, which has another tmpfs than the home. A program with /proc in an
-# argument would not be placed.
-remote=': >/node/home
-    remote() { until JOB=$1 /bin/sh -c "[ -e /node/home ] && exit 1; eval \"\$JOB\"; exit 0"; do :; done; }
+# Runs a command in a shell on the second node, which has another mount namespace than the home. A program with /proc
+# in an argument would not be placed.
+remote='export SELF=/proc/self; export HOME_MOUNTS=$(readlink $SELF/ns/mnt)
+    remote() { until JOB=$1 /bin/sh -c "[ \$(readlink \$SELF/ns/mnt) = \"\$HOME_MOUNTS\" ] && exit 1; eval \"\$JOB\"; exit 0"; do :; done; }
     '
 for init in true false; do
     echo "== --init=$init"

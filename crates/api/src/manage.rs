@@ -211,6 +211,27 @@ pub struct OutputPiece {
     pub bytes: Vec<u8>,
 }
 
+/// Output that is missing between two pieces, or before the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OutputGap {
+    /// It was dropped before the request.
+    Rotated,
+    /// It was dropped while the client was reading.
+    Missed,
+}
+
+impl OutputGap {
+    /// The message for users.
+    #[must_use]
+    pub fn describe(self, container: &str) -> String {
+        let why = match self {
+            OutputGap::Rotated => "was rotated away",
+            OutputGap::Missed => "is missing, because it was rotated away before it was read",
+        };
+        format!("earlier output of {container} {why}; --log-opt max-size=SIZE keeps more")
+    }
+}
+
 /// Something that happened to a container or node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
@@ -483,6 +504,8 @@ pub enum ManageRequest {
         /// The name of the checkpoint.
         name: String,
     },
+    /// The ended replicas of this service whose logs the node has. `Output` reads those. Answer: `Replicas`.
+    EndedReplicas(String),
 }
 
 impl ManageRequest {
@@ -516,6 +539,7 @@ impl ManageRequest {
             | Self::List { .. }
             | Self::WindDown
             | Self::Events { .. }
+            | Self::EndedReplicas(_)
             | Self::Evacuate(_) => None,
         }
     }
@@ -549,6 +573,10 @@ pub enum ManageResponse {
     Migration(crate::migration::Migration),
     /// To `Mounts`.
     Mounts(Vec<crate::mounts::MountWay>),
+    /// Among the `Output`s.
+    Gap(OutputGap),
+    /// To `EndedReplicas`: the time of each log's first piece, and its container's name.
+    Replicas(Vec<(i64, String)>),
 }
 
 /// What is kept of a detached container's files.

@@ -4,6 +4,9 @@ use crate::names;
 use crate::protocol::{ContainerOptions, Failure, NetworkOption};
 use serde::{Deserialize, Serialize};
 
+/// The id of the host to which a network is local. `None` is the whole cluster.
+pub type Scope = Option<u64>;
+
 /// A container joins or leaves a named network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkChange {

@@ -128,6 +128,15 @@ pub struct Choice {
 }
 
 impl Safeguards {
+    /// The generation of copies that are in conflict, which none of them has.
+    pub const CONFLICT: Position = Position { epoch: u64::MAX, sequence: u64::MAX };
+
+    /// Whether the copies differ in synced data, and wait until a user chooses one.
+    #[must_use]
+    pub fn is_in_conflict(&self) -> bool {
+        self.generation == Safeguards::CONFLICT
+    }
+
     /// Whether a host's copy may hold synced data that the other copies lack.
     ///
     /// Its generation cannot rule that out, because a power cut can lose the generation of the last syncs.
@@ -188,6 +197,8 @@ pub enum Update {
     SetGeneration(u64, Position),
     /// The home of this epoch has chosen a copy without these hosts; see [`Safeguards::absent`].
     SetAbsent(u64, BTreeSet<u16>, Choice),
+    /// The home of this epoch has found synced data on which the copies differ, without a majority. None stays in sync.
+    Conflict(u64),
 }
 
 /// All placements and the hosts' leases, as of one revision.
@@ -248,6 +259,19 @@ impl Catalog {
         Failure::new(format!(
             "{placement} waits for a second copy, because node {home} has rebooted and may lack recent writes; bring {} back, or accept that risk: dvs copies promote {} --to {home} --force",
             Vec::from_iter(others).join(" or "),
+            placement.argument()
+        ))
+    }
+
+    /// Says that the copies are in conflict, and what to do. `paths` are some at which they differ.
+    #[must_use]
+    pub fn conflict(&self, placement: &Placement, paths: &[String]) -> Failure {
+        let hosts = Vec::from_iter(placement.holders.iter().map(|it| self.name_of(*it))).join(", ");
+        let paths =
+            if paths.is_empty() { String::new() } else { format!(" ({})", paths.join(", ")) };
+        Failure::new(format!(
+            "{placement} waits, because its copies differ in synced data{paths} and no majority decides; compare replicas/{:016x}/files/root in the state folders of {hosts}, then choose one: dvs copies promote {} --to NODE --force",
+            placement.id,
             placement.argument()
         ))
     }
@@ -399,6 +423,10 @@ pub enum ReplicationRequest {
     ReceivePeriodic(PeriodicOffer),
     /// Result: the id and [`PeriodicStatus`] of each container with `--checkpoint-every` that runs here.
     PeriodicStatus,
+    /// To the home of this container: the log of an earlier home follows as a folder's stream, and then a second result.
+    ReturnLog(u64),
+    /// Result: some paths at which this host has last found the copies of a placement in conflict.
+    Conflicts(u64),
 }
 
 /// See [`ReplicationRequest::ReceivePeriodic`].

@@ -88,6 +88,12 @@ pub struct Settings {
     pub checkpoint_every: Option<u64>,
     /// It resumes from such a checkpoint even if that undoes synced writes.
     pub rollback: bool,
+    /// The bytes that its log holds, if that is not the default.
+    pub log_limit: Option<u64>,
+    /// For its named networks, the [host](crate::network::Scope) to which each was local when the container was created.
+    pub network_scopes: std::collections::BTreeMap<String, crate::network::Scope>,
+    /// The names by which it reaches other entries of its project. They never mean another project's container.
+    pub project_names: Vec<String>,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.

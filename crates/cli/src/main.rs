@@ -79,6 +79,10 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
     if let Some(address) = host(&line) {
         return remote::run(&address, &line.command);
     }
+    // Internal commands also run inside containers, which have other host names.
+    if !matches!(line.command, Command::Internal(_)) {
+        dvs_store::machine::check(&caller::engine().folders)?;
+    }
     if let Some(code) = cluster::routing::route(&mut line.command)? {
         return Ok(code);
     }

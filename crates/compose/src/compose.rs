@@ -90,9 +90,16 @@ pub(super) struct Service {
     pub(super) no_copy: Vec<std::path::PathBuf>,
     /// It has `init: false`. Earlier releases ignored that, so it is not part of the mark.
     pub(super) program_is_init: bool,
+    /// The names of the project's entries in its networks. Adding an entry must not change the mark of the others.
+    pub(super) project_names: Vec<String>,
 }
 
 impl Service {
+    /// The values of an option.
+    fn values<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+        self.words.iter().take_while(|it| *it != "--").filter_map(move |it| it.strip_prefix(prefix))
+    }
+
     /// The value of the label [`INIT`].
     pub(super) fn init_mark(&self) -> &'static str {
         if self.program_is_init { "false" } else { "true" }
@@ -236,6 +243,19 @@ fn translate(root: &Field<'_>, name: &str, around: Surroundings<'_>) -> Result<P
             ..service::translate(&context, name, &field, warnings)?
         });
     }
+    let names = |own: &Service| {
+        let is_neighbour = |it: &&Service| {
+            it.values("--network=").any(|it| own.values("--network=").any(|own| own == it))
+        };
+        let aliases = project
+            .services
+            .iter()
+            .filter(is_neighbour)
+            .flat_map(|it| it.values("--network-alias="));
+        Vec::from_iter(BTreeSet::from_iter(aliases).into_iter().map(str::to_owned))
+    };
+    let all = Vec::from_iter(project.services.iter().map(names));
+    project.services.iter_mut().zip(all).for_each(|(service, names)| service.project_names = names);
     project.unselected = services.into_keys().map(str::to_owned).collect();
     Ok(project)
 }

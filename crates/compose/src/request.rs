@@ -92,6 +92,7 @@ impl Compose<'_> {
         let mut spec = RunSpec::from_words(&service.words)?;
         (spec.minimal_environment, spec.create_workdir) = (true, true);
         spec.program_is_init = service.program_is_init;
+        spec.project_names.clone_from(&service.project_names);
         spec.labels.push((crate::compose::INIT.into(), service.init_mark().into()));
         if !service.health_arguments.is_empty() {
             spec.health.test = Some(HealthTest::Program(service.health_arguments.clone()));

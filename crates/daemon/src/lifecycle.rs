@@ -59,6 +59,8 @@ pub(crate) fn run_with(config: DaemonConfig, inherited: Inherited, uplink: Optio
         KeeperProgram::adopt(keeper);
     }
     let control = control.map(UnixStream::from);
+    // A node must also start on a full disk.
+    let _claim = config.session.is_none().then(|| dvs_store::machine::claim(&config.state));
     let folders = config.session.as_deref().map(|path| Folders::of_session(path, &config.state));
     match config.session.as_deref().map(Session::join).transpose() {
         Ok(session) => {

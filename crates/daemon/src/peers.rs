@@ -215,6 +215,7 @@ pub(crate) fn ask(host: &Host, node: u16, call: impl Fn() -> Call) -> Result<Ans
 }
 
 fn replace_certificate(host: &Arc<Host>, membership: &Arc<Membership>) -> Result<(), Failure> {
+    host.coordinator()?.fetch_interim_certificate()?;
     let key = NodeKey::generate().map_err(|error| Failure::new(error.to_string()))?;
     let issued = if let Some(registrar) = legacy_registrar(host)? {
         match ask(host, registrar, || Call::Renew { public: key.public() })? {

@@ -24,16 +24,18 @@ impl Host {
             size.apply(&mut options).map_err(invalid)?;
             self.eligible(&Settings::of(&options)?.on).map_err(invalid)?;
         }
-        match self.home(name) {
-            Ok(Served::Here(home)) => home.resize(size)?,
-            Ok(Served::Shim(remote)) => remote.resize(size)?,
-            Err(error) if entry.is_none() => return Err(error),
-            Err(_) => {}
-        }
-        let mut stored = Ok(());
-        entry.inspect(|entry| entry.change(|options, _| stored = size.apply(options)));
+        let apply = || match self.home(name) {
+            Ok(Served::Here(home)) => Ok(home.resize(size)?),
+            Ok(Served::Shim(remote)) => Ok(remote.resize(size)?),
+            Err(error) if entry.is_none() => Err(error),
+            Err(_) => Ok(()),
+        };
+        match &entry {
+            Some(entry) => entry.update(|options, _| size.apply(options), apply),
+            None => apply(),
+        }?;
         self.record_event("update", name, Vec::new());
-        Ok(stored?)
+        Ok(())
     }
 
     /// Moves all containers off a node. Returns a sentence for each thing that stays there.

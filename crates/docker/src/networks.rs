@@ -9,7 +9,7 @@ use bollard_stubs::models::{
     NetworkConnectRequest, NetworkCreateRequest, NetworkDisconnectRequest,
 };
 use dvs_api::manage::ManageRequest;
-use dvs_api::network::{NetworkChange, check_name};
+use dvs_api::network::{NetworkChange, Scope, check_name};
 use dvs_api::service::Labels;
 use dvs_engine::syntax::times;
 use dvs_store::networks;
@@ -17,7 +17,7 @@ use hyper::StatusCode;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
-pub(crate) const DEFAULT: &str = "bridge";
+pub(crate) const DEFAULT: &str = networks::BRIDGE;
 /// The networks that always exist, with their drivers.
 const PREDEFINED: [(&str, &str); 3] = [(DEFAULT, "bridge"), ("host", "host"), ("none", "null")];
 /// All named networks share these addresses.
@@ -33,12 +33,16 @@ struct Network {
     name: String,
     labels: Labels,
     created: i64,
+    /// `local`, or `swarm` for one of the `dvs` command, which spans the cluster.
+    scope: &'static str,
 }
 
 impl Network {
     fn read(api: &Api, name: String) -> Network {
         let state = &api.engine.folders.state;
+        let is_local = networks::is_local(state, &name) || PREDEFINED.iter().any(|it| it.0 == name);
         Network {
+            scope: if is_local { "local" } else { "swarm" },
             labels: networks::labels(state, &name),
             created: networks::created_at(state, &name),
             name,
@@ -75,7 +79,7 @@ impl Network {
             "Name": self.name,
             "Id": id_of(&self.name),
             "Created": times::shown(self.created * 1_000_000_000),
-            "Scope": "local",
+            "Scope": self.scope,
             "Driver": self.driver(),
             "EnableIPv6": is_named,
             "IPAM": { "Driver": "default", "Config": Vec::from_iter(is_named.then(|| json!({ "Subnet": SUBNET }))) },
@@ -89,9 +93,17 @@ impl Network {
     }
 }
 
+/// A container's networks, without those that are local to another host.
+fn networks_here(api: &Api, container: &Container) -> Vec<String> {
+    let state = &api.engine.folders.state;
+    let scopes = networks::scopes(state, &container.details.options).into_iter();
+    let is_here = |scope: Scope| scope.is_none_or(|it| it == dvs_store::machine::host_id(state));
+    scopes.filter(|it| is_here(it.1)).map(|it| it.0).collect()
+}
+
 /// The networks that are predefined, were created, or have a container.
 fn names(api: &Api, containers: &[Container]) -> BTreeSet<String> {
-    let named = containers.iter().flat_map(|it| it.details.options.networks.clone());
+    let named = containers.iter().flat_map(|it| networks_here(api, it));
     named
         .chain(networks::created(&api.engine.folders.state))
         .chain(PREDEFINED.map(|it| it.0.into()))
@@ -125,18 +137,19 @@ pub(crate) fn list(api: &Api, request: &Request) -> Result<Reply> {
             && filters.passes_labels(&it.labels)
             && filters.is("driver", it.driver())
             && filters.is("type", it.predefined_driver().map_or("custom", |_| "builtin"))
-            && filters.is("scope", "local")
+            && filters.is("scope", it.scope)
             && dangling.is_none_or(|wanted| wanted == it.is_dangling(&containers))
     });
     Reply::json(Value::from_iter(passing.map(|it| it.describe(&containers))))
 }
 
 pub(crate) fn inspect(api: &Api, request: &Request, word: &str) -> Result<Reply> {
-    if request.query.get("scope").is_some_and(|it| it != "local") {
+    let containers = api.containers()?;
+    let network = Network::read(api, resolve(api, &containers, word)?);
+    if request.query.get("scope").is_some_and(|it| it != network.scope) {
         return Err(Problem::no_such("network in that scope", word));
     }
-    let containers = api.containers()?;
-    Reply::json(Network::read(api, resolve(api, &containers, word)?).describe(&containers))
+    Reply::json(network.describe(&containers))
 }
 
 pub(crate) fn create(api: &Api, request: &mut Request) -> Result<Reply> {
@@ -149,7 +162,7 @@ pub(crate) fn create(api: &Api, request: &mut Request) -> Result<Reply> {
     check_name(&name).map_err(Problem::invalid)?;
     Features::check_network(&labels)?;
     dvs_store::labels::check(&labels)?;
-    networks::create_with_labels(&api.engine.folders.state, &name, &labels)?;
+    networks::create_local(&api.engine.folders.state, &name, &labels)?;
     Reply::created(json!({ "Id": id_of(&name), "Warning": "" }))
 }
 

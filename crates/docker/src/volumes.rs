@@ -157,7 +157,8 @@ pub(crate) fn prune(api: &Api, request: &Request) -> Result<Reply> {
     let filters = Filters::of(&request.query, &["label", "label!", "all"])?;
     let (includes_named, mut removed, mut bytes) =
         (filters.flag("all")? == Some(true), Vec::new(), 0);
-    for volume in all(api)? {
+    // As in a swarm, a clean-up leaves what belongs to the cluster.
+    for volume in all(api)?.into_iter().filter(|it| !it.is_replicated) {
         // The anonymous volume of a dvs project waits for its service's next container.
         let is_selected = includes_named || volume.is_anonymous() && volume.info.owner.is_none();
         if is_selected && filters.passes_labels(&volume.info.labels) {

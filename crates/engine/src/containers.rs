@@ -1,8 +1,12 @@
 //! Finds containers by name, id or `NODE/NAME`, and asks their homes.
 
 use crate::Engine;
+use crate::daemons::Daemon;
 use dvs_api::client::Client;
-use dvs_api::manage::{ContainerDetails, ManageRequest, ManageResponse};
+use dvs_api::deploy::Successor;
+use dvs_api::manage::{
+    ContainerDetails, ContainerState, ManageRequest, ManageResponse, OUT_OF_MEMORY,
+};
 use dvs_api::protocol::{ProcessInfo, Request, Response};
 use dvs_api::{Failure, names};
 use dvs_daemon::spawn;
@@ -88,6 +92,30 @@ impl Engine {
             lists.into_iter().flat_map(|(_, list)| list).collect();
         found.sort_by(|left, right| left.info.name.cmp(&right.info.name));
         found
+    }
+
+    /// The stopped containers that a clean-up of this host may remove.
+    pub fn prunable_containers(&self) -> Vec<ContainerDetails> {
+        let (lists, failures) = self.containers_by_node(true);
+        self.warn_of_all(&failures);
+        let mut all = Vec::from_iter(lists.into_iter().flat_map(|(_, list)| list));
+        // One that is being replaced may have to run again.
+        let successors = all.iter().filter_map(|it| Successor::of(&it.options));
+        let replaced = Vec::from_iter(successors.map(|it| format!("{:016x}", it.predecessor)));
+        let own = Vec::from_iter(self.local_daemons().iter().map(Daemon::name));
+        // A fail-over brings a replicated container here unasked, or stops it, and a removal deletes all its copies.
+        let has_ended_here = |it: &ContainerDetails| {
+            it.info.nodes.iter().any(|node| own.contains(node))
+                && it.error.as_deref().is_none_or(|it| it == OUT_OF_MEMORY)
+        };
+        all.retain(|it| {
+            matches!(it.state, ContainerState::Exited | ContainerState::Created)
+                && !replaced.iter().any(|id| it.has_id(id))
+                && it.options.service_replica().is_none()
+                && (!crate::copies::is_replicated(it) || has_ended_here(it))
+        });
+        all.sort_by(|left, right| left.info.name.cmp(&right.info.name));
+        all
     }
 
     /// The daemon that is a container's home, and the container, by its name, its id or `NODE/NAME`.

@@ -5,6 +5,7 @@
 
 use crate::change::{Change, FileId, Inspection, Object, Target};
 use crate::folder::{self, Folder, absent, is_absent, kind};
+use crate::write_errors::failed_sync;
 use dvs_store::folders::remove_tree;
 use dvs_sys::hostfile::{self, SetTime, Status};
 use std::collections::{HashMap, HashSet};
@@ -113,7 +114,7 @@ impl Applier {
             }
             Change::SyncAll | Change::EndResync => {
                 self.is_resyncing = false;
-                Ok(hostfile::sync_file_system(self.root.0.as_fd())?)
+                hostfile::sync_file_system(self.root.0.as_fd()).map_err(|it| failed_sync(it.into()))
             }
             Change::Inspect(path, offset, with_data) => {
                 self.root.inspect(path, offset, with_data).map(|found| answers.push(found))
@@ -150,7 +151,7 @@ impl Applier {
             self.settled.clear();
         }
         self.unsynced.drain().try_for_each(|(_, (file, data_only))| {
-            if data_only { file.sync_data() } else { file.sync_all() }
+            if data_only { file.sync_data() } else { file.sync_all() }.map_err(failed_sync)
         })
     }
 
@@ -233,7 +234,7 @@ impl Applier {
         set_attributes(new.as_fd(), object)?;
         // After a power cut, an empty copy would hide the image's file.
         if object.size > 0 && !self.is_resyncing {
-            folder::open(new.as_fd(), libc::O_RDONLY)?.sync_data()?;
+            folder::open(new.as_fd(), libc::O_RDONLY)?.sync_data().map_err(failed_sync)?;
         }
         self.install(path)
     }

@@ -10,6 +10,7 @@ use crate::frames;
 use crate::generation::is_blank;
 use crate::tracker::{Proof, Tracker};
 use crate::undo::{self, Undo};
+use crate::write_errors;
 use dvs_api::coordination::{read_frame, write_frame};
 use dvs_api::error::reason;
 use dvs_fs::tree::host::snapshot::drop_checksums;
@@ -136,12 +137,28 @@ impl<'a> Receiver<'a> {
         let mut buffer = Vec::new();
         loop {
             let frame = frames::read(&mut reader, &mut buffer)?;
-            let reply: Reply = self.apply(frame).map_err(|error| reason(&error));
+            let applied = self.apply(frame);
+            let reply: Reply = self.check_disk(applied).map_err(|error| reason(&error));
             write_frame(socket, 0, &encode(&reply))?;
             if reply.is_err() || frame.is_empty() {
                 return reply.map(drop).map_err(io::Error::other);
             }
         }
+    }
+
+    /// Fails if the disk has lost a write to this copy, in this frame or before.
+    fn check_disk<T>(&self, applied: Result<T>) -> Result<T> {
+        let Some(LocalCopy { folder, .. }) = self.copy.as_deref() else { return applied };
+        match &applied {
+            Err(error) if write_errors::is_loss(error) => {
+                write_errors::record(folder, error);
+            }
+            Ok(_) if write_errors::has_failed(folder) => {
+                return Err(io::Error::other("its disk has lost writes"));
+            }
+            _ => {}
+        }
+        applied
     }
 
     pub(crate) fn apply(&mut self, frame: &[u8]) -> Result<Vec<Inspection>> {

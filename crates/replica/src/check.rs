@@ -1,12 +1,12 @@
 //! Compares the copies that are in sync, each at the same point of its stream.
 //!
-//! The home's version counts, unless a majority disagrees with it or it is known to be damaged.
+//! The majority's version counts. A tie goes by what is known of the copies, and is otherwise a conflict.
 
 use crate::aside::Aside;
 use crate::change::Inspection;
 use crate::dirty::regions::{EXTENT, Region};
 use crate::folder::{self, absent, join, window};
-use crate::recovery::election::{has_gap, metadata};
+use crate::recovery::election::metadata;
 use crate::resync::BATCH;
 use crate::stream::{Stream, detached};
 use dvs_sys::hostfile::{self, SetTime};
@@ -30,6 +30,8 @@ pub(crate) struct Differences {
     pub(crate) repaired: Paths,
     /// The home's names or attributes are wrong.
     pub(crate) home: Paths,
+    /// Nothing says which version is right.
+    pub(crate) conflicts: Paths,
 }
 
 fn note(paths: &mut Paths, path: &[u8]) {
@@ -45,13 +47,18 @@ fn outvoter<T: PartialEq>(own: &T, is_damaged: bool, theirs: &[(u16, T)]) -> Opt
     theirs.iter().filter(|it| votes(&it.1) > needed).max_by_key(|it| votes(&it.1)).map(|it| it.0)
 }
 
+/// Whether at most half of the copies have the home's version.
+fn is_tie<T: PartialEq>(own: &T, theirs: &[(u16, T)]) -> bool {
+    2 * (1 + theirs.iter().filter(|it| it.1 == *own).count()) <= 1 + theirs.len()
+}
+
 /// When the home loses a tie with a backup.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Suspicion<'a> {
     /// At these paths, whose files fail their checksums.
     Paths(&'a [Vec<u8>]),
-    /// Where it lacks data, because it has rebooted like its backups.
-    Gaps,
+    /// No copy is more trustworthy than another, so a tie is a conflict.
+    Unknown,
     /// Everywhere, because only the home has rebooted.
     Everywhere,
 }
@@ -106,9 +113,9 @@ impl Stream {
                     .map(|(node, answer)| Ok((*node, answer.recv().map_err(|_| detached())?)));
                 let theirs = theirs.collect::<Result<Vec<_>>>()?;
                 let is_suspect = match suspicion {
-                    Suspicion::Paths(damaged) => damaged.contains(&path),
-                    Suspicion::Gaps => theirs.iter().all(|it| has_gap(&own, &it.1)),
-                    Suspicion::Everywhere => true,
+                    Suspicion::Paths(damaged) => Some(damaged.contains(&path)),
+                    Suspicion::Unknown => None,
+                    Suspicion::Everywhere => Some(true),
                 };
                 self.judge(
                     (&path, offset),
@@ -146,14 +153,19 @@ impl Stream {
     fn judge(
         &self,
         (path, offset): (&[u8], u64),
-        (own, is_damaged): (&Inspection, bool),
+        (own, is_suspect): (&Inspection, Option<bool>),
         theirs: &[(u16, Inspection)],
         pace: Pace,
         (found, aside): (&mut Differences, &mut Option<Aside>),
     ) -> Result<()> {
         let objects = Vec::from_iter(theirs.iter().map(|(node, it)| (*node, metadata(it))));
+        let is_damaged = is_suspect == Some(true);
         if outvoter(&metadata(own), is_damaged, &objects).is_some() {
             note(&mut found.home, path);
+            return Ok(());
+        }
+        if is_suspect.is_none() && is_tie(&metadata(own), &objects) {
+            note(&mut found.conflicts, path);
             return Ok(());
         }
         let mut right = own.hashes.clone();
@@ -167,6 +179,9 @@ impl Stream {
                 self.restore_chunk(node, path, offset, aside)?;
                 note(&mut found.repaired, path);
                 *right = hashes.into_iter().find(|it| it.0 == node).and_then(|it| it.1);
+            } else if is_suspect.is_none() && is_tie(right, &hashes) {
+                note(&mut found.conflicts, path);
+                return Ok(());
             }
         }
         for (node, _) in

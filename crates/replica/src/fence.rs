@@ -44,6 +44,7 @@ impl Fence {
         let fence = Fence(Arc::new(Mutex::new((watchdog, first))));
         let weak = Arc::downgrade(&fence.0);
         let renew = move || {
+            dvs_sys::process::raise_thread_priority();
             while weak.strong_count() > 0 {
                 let asked = clock::boot();
                 // A daemon that has just started knows of no lease yet.

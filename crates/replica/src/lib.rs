@@ -15,6 +15,7 @@ pub mod backup;
 mod capture;
 mod change;
 mod check;
+pub mod conflict;
 pub mod connection;
 mod dirty;
 pub mod fence;
@@ -35,6 +36,7 @@ mod tracker;
 mod tracking;
 pub mod undo;
 mod worklist;
+pub mod write_errors;
 
 pub use generation::{generation_of, is_blank};
 pub use resync::send_folder;

@@ -184,6 +184,7 @@ fn change(
         | Update::Hold(epoch)
         | Update::SetGeneration(epoch, _)
         | Update::SetAbsent(epoch, ..)
+        | Update::Conflict(epoch)
             if epoch != it.epoch =>
         {
             return Err("is in a newer epoch");
@@ -233,6 +234,10 @@ fn change(
         }
         Update::SetGeneration(_, generation) => {
             safeguards.generation = generation.max(safeguards.generation);
+        }
+        Update::Conflict(_) => {
+            it.in_sync.clear();
+            (it.is_orphaned, safeguards.generation) = (true, Safeguards::CONFLICT);
         }
         Update::SetAbsent(_, hosts, choice) => {
             safeguards.absent.retain(|node, _| hosts.contains(node) || !it.in_sync.contains(node));

@@ -19,7 +19,7 @@ pub(crate) struct Precheck {
 
 impl Default for Precheck {
     fn default() -> Precheck {
-        Precheck { suspicion: Suspicion::Gaps, equal: Regions::default(), found: None }
+        Precheck { suspicion: Suspicion::Unknown, equal: Regions::default(), found: None }
     }
 }
 

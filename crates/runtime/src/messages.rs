@@ -103,6 +103,9 @@ pub(crate) struct Extensions {
     /// See [`dvs_api::settings::Settings::retry_lost`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retry_lost: Option<std::num::NonZeroU8>,
+    /// Its programs can write to a tmpfs, whose files only the home has.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) shares_tmpfs: bool,
 }
 
 impl Description {

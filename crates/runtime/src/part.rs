@@ -373,6 +373,9 @@ impl Part {
         if let Some(limit) = description.extensions.retry_lost {
             personality.retry_lost(limit);
         }
+        if description.extensions.shares_tmpfs {
+            personality.keep_programs_with_tmpfs();
+        }
         personality.set_host_folders(bound_paths(&mounts));
         personality.set_cgroups(container.cgroups.clone());
         share_init(&personality, description, *node, &container)

@@ -127,8 +127,8 @@ pub(super) fn sandbox(
     container
         .warnings
         .extend(crate::limits::share::prepare(&description.resources, &container.cgroups));
-    if !alone && description.policy != Policy::Home && !description.sandbox.tmpfs.is_empty() {
-        container.warnings.push("each node has its own tmpfs; if programs share files there, use --place home or a volume".into());
+    if !alone && description.policy != Policy::Home && description.extensions.shares_tmpfs {
+        container.warnings.push("all programs stay on the home, so that they see one tmpfs; to spread them, use a volume or the container's own /tmp".into());
     }
     if !alone
         && description.policy != Policy::Home

@@ -13,3 +13,4 @@ mod scheduler;
 #[cfg(test)]
 mod simulation;
 mod slots;
+mod storage;

@@ -8,7 +8,10 @@ use crate::registry::{Plan, Registry};
 use crate::report::{Observed, Report};
 use crate::scheduler::{Node, Nodes};
 use crate::slots::Slots;
-use dvs_api::service::{Load, ReplicaState, Service};
+use crate::storage::Storage;
+use dvs_api::protocol::Text;
+use dvs_api::service::{Load, ReplicaState, Service, Template};
+use dvs_store::portable::{LocalVolume, local_volumes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -31,6 +34,10 @@ pub struct Reconciler {
     /// By node, service and version.
     rejections: BTreeMap<(u16, String, u64), (Duration, String)>,
     autoscalers: BTreeMap<String, Autoscaler>,
+    /// The names of the cluster's hosts.
+    members: BTreeMap<u16, String>,
+    /// The volumes of each service's current template, with a copy of its record.
+    volumes: BTreeMap<String, (Text, Vec<LocalVolume>)>,
 }
 
 impl Reconciler {
@@ -38,6 +45,11 @@ impl Reconciler {
     pub fn report(&mut self, node: u16, report: Report, now: Duration) {
         self.first_reports.entry(node).or_insert(now);
         self.reports.insert(node, (now, report));
+    }
+
+    /// Takes the cluster's hosts. Replicas wait for a lost one that has their volumes, until it is removed.
+    pub fn set_members(&mut self, members: BTreeMap<u16, String>) {
+        self.members = members;
     }
 
     /// The last reported load of each replica.
@@ -75,8 +87,11 @@ impl Reconciler {
         }
         let mut nodes = self.nodes(registry, now);
         for service in &mut services {
-            Slots { service, nodes: &mut nodes, live, may_place, now, since: &self.since, new_id }
-                .reconcile();
+            let volumes = self.volumes.get(&service.name).map_or(&[][..], |it| &it.1);
+            let storage =
+                Storage { volumes, members: &self.members, labels: &registry.node_labels };
+            let (nodes, since) = (&mut nodes, &self.since);
+            Slots { service, nodes, storage, live, may_place, now, since, new_id }.reconcile();
         }
         services.retain(|it| registry.services.get(&it.name) != Some(it));
         (!services.is_empty()).then_some(Plan { revision: registry.revision, changed: services })
@@ -90,8 +105,14 @@ impl Reconciler {
             registry.services.contains_key(name) && now < *time + REJECTION_TTL
         });
         self.autoscalers.retain(|name, _| registry.services.contains_key(name));
+        self.volumes.retain(|name, _| registry.services.contains_key(name));
         let before = std::mem::take(&mut self.since);
         for (name, service) in &registry.services {
+            if let Some(Template { record, .. }) = registry.template(name, service.current.number)
+                && self.volumes.get(name).is_none_or(|it| it.0 != *record)
+            {
+                self.volumes.insert(name.clone(), (record.clone(), local_volumes(record)));
+            }
             for replica in service.replicas.iter().filter(|it| it.is_active()) {
                 let known = before.get(&replica.id).filter(|it| it.0 == replica.state);
                 self.since.insert(replica.id, *known.unwrap_or(&(replica.state, now)));

@@ -110,10 +110,25 @@ impl Registry {
                     (spec.scaling.min, spec.scaling.max) = (min, max);
                 }
             }
-            Edit::Rollback if service.previous.is_none() => {
-                return conflict("has never been updated, so it has no previous version");
+            Edit::Rollback | Edit::Swap if service.previous.is_none() => {
+                return conflict(if service.edits > 1 && service.last_version > 1 {
+                    "has no previous version that worked; deploy another with dvs service update"
+                } else {
+                    "has never been updated, so it has no previous version"
+                });
             }
-            Edit::Rollback => roll_back(&mut service, None),
+            Edit::Swap => roll_back(&mut service, None),
+            Edit::Rollback => match (service.rollout, service.rollout_error.clone()) {
+                (Rollout::RollingBack | Rollout::RolledBack, Some(why)) => {
+                    return conflict(&format!(
+                        "is rolled back already, and its other version never worked ({why}); deploy another with dvs service update"
+                    ));
+                }
+                (Rollout::Updating | Rollout::Paused, error) => {
+                    roll_back(&mut service, error.or(Some("the update was cancelled".into())));
+                }
+                _ => roll_back(&mut service, None),
+            },
             Edit::Remove | Edit::LabelNode(..) => {}
         }
         self.check(&service, new_template.as_ref())?;

@@ -2,7 +2,7 @@
 
 use dvs_api::service::{Load, Resources};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +23,8 @@ pub struct Report {
     pub waiting: BTreeMap<String, u32>,
     /// Why a port is not published, by service.
     pub warnings: BTreeMap<String, String>,
+    /// Its named volumes that are not replicated.
+    pub volumes: BTreeSet<String>,
 }
 
 /// The state of a replica's container.

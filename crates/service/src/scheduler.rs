@@ -1,6 +1,7 @@
 //! Chooses the node of a new replica.
 
 use crate::report::Report;
+use crate::storage::Storage;
 use dvs_api::service::{Labels, Replica, Resources, Service};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -82,7 +83,7 @@ impl Node<'_> {
 
 /// The best node for the replica at `index`, or why none fits. With `is_vacated`, its slot's replicas take no room.
 pub(crate) fn choose(
-    nodes: &Nodes<'_>,
+    (nodes, storage): (&Nodes<'_>, Storage<'_>),
     service: &Service,
     index: usize,
     is_vacated: bool,
@@ -125,7 +126,9 @@ pub(crate) fn choose(
             .for_each(|zone| *in_zone.entry(zone).or_default() += tally(number).staying);
     }
     let (mut ranks, mut causes) = (Vec::new(), BTreeMap::<String, Vec<&str>>::new());
-    for (number, node) in nodes {
+    let confinement = storage.confinement(nodes, service, index);
+    let is_allowed = |number: &u16| confinement.as_ref().is_none_or(|it| it.0.contains(number));
+    for (number, node) in nodes.iter().filter(|it| is_allowed(it.0)) {
         match node.fill(service, tally(number)) {
             Ok(fill) => {
                 let (tally, crowding) =
@@ -139,6 +142,7 @@ pub(crate) fn choose(
                         tally.failed,
                         crowding,
                         tally.staying,
+                        storage.volume_on(node).is_none(),
                         tally.active,
                         pressure,
                         fill,
@@ -150,7 +154,11 @@ pub(crate) fn choose(
             Err(cause) => causes.entry(cause).or_default().push(&node.report.name),
         }
     }
-    ranks.into_iter().min().map(|(_, node)| node).ok_or_else(|| explain(&causes))
+    ranks.into_iter().min().map(|(_, node)| node).ok_or_else(|| match confinement {
+        Some((_, volume)) if causes.is_empty() => format!("{volume}, which is down"),
+        Some((_, volume)) => format!("{volume}; {}", explain(&causes)),
+        None => explain(&causes),
+    })
 }
 
 fn explain(causes: &BTreeMap<String, Vec<&str>>) -> String {

@@ -3,9 +3,13 @@
 use crate::reconciler::Reconciler;
 use crate::registry::{Plan, Registry};
 use crate::report::{Observed, Report};
+use dvs_api::protocol::{ShareMode, ShareOption};
 use dvs_api::service::*;
+use dvs_store::portable::{export, local_volumes};
+use dvs_store::record::Record;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -24,10 +28,20 @@ struct Cluster {
     broken: BTreeSet<u64>,
     /// Where each replica was started.
     started: BTreeMap<u64, u16>,
+    template: Template,
 }
 
 impl Cluster {
     fn new(seed: u64, replicas: u32, change: impl FnOnce(&mut Spec)) -> Cluster {
+        Cluster::with_template(seed, replicas, Template::default(), change)
+    }
+
+    fn with_template(
+        seed: u64,
+        replicas: u32,
+        template: Template,
+        change: impl FnOnce(&mut Spec),
+    ) -> Cluster {
         let host = |node| {
             (
                 node,
@@ -49,7 +63,7 @@ impl Cluster {
         ) = Default::default();
         (spec.scaling.min, spec.scaling.max, spec.update.monitor) = (replicas, replicas, 4 * TICK);
         change(&mut spec);
-        registry.edit("web", Edit::Create(Box::new(spec), Template::default())).unwrap();
+        registry.edit("web", Edit::Create(Box::new(spec), template.clone())).unwrap();
         Cluster {
             random: StdRng::seed_from_u64(seed),
             now,
@@ -60,6 +74,7 @@ impl Cluster {
             live: [1, 2, 3].into(),
             broken,
             started,
+            template,
         }
     }
 
@@ -75,7 +90,7 @@ impl Cluster {
                 Edit::Update {
                     edits,
                     spec: Box::new(current.spec),
-                    template: Some(Template::default()),
+                    template: Some(self.template.clone()),
                 },
             )
             .unwrap();
@@ -89,6 +104,8 @@ impl Cluster {
                 self.run_host(node);
             }
         }
+        self.leader
+            .set_members(self.hosts.iter().map(|(node, it)| (*node, it.name.clone())).collect());
         let plan =
             self.leader.plan(&self.registry, &self.live, self.now, &mut || self.random.random());
         let mut plans = [plan, self.late.take()];
@@ -107,6 +124,7 @@ impl Cluster {
             self.registry.services.values().flat_map(|it| &it.replicas).filter(|it| it.is_on(node))
         {
             assert_eq!(*self.started.entry(replica.id).or_insert(node), node);
+            host.volumes.extend(local_volumes(&self.template.record).into_iter().map(|it| it.name));
             let observed = match before.get(&replica.id) {
                 _ if !replica.is_active() => Observed::Gone,
                 Some(Observed::Starting) if self.broken.contains(&replica.version) => {
@@ -296,6 +314,76 @@ fn a_slot_stays_with_its_volume() {
         cluster.update(is_broken);
         assert_eq!(cluster.settle(), [1, 0, 0]);
     }
+}
+
+fn with_volume() -> Template {
+    let (state, mut record) = (Path::new("/nonexistent"), Record::default());
+    let host = dvs_store::volumes::folder(state, "data");
+    record.options.shares.push(ShareOption {
+        host,
+        path: "/data".into(),
+        mode: ShareMode::ReadWrite,
+    });
+    Template { record: export(state, &record).unwrap(), ..Template::default() }
+}
+
+#[test]
+fn no_history_puts_a_replica_on_an_empty_volume() {
+    dvs_sim::seeds::run("empty_volumes", 200, |seed| {
+        let mut cluster = Cluster::with_template(seed, 1, with_volume(), |_| {});
+        assert_eq!(cluster.settle(), [1, 0, 0]);
+        for _ in 0..400 {
+            let (node, is_on) =
+                (cluster.random.random_range(1..=3), cluster.random.random_bool(0.3));
+            let host = cluster.hosts.get_mut(&node).unwrap();
+            match cluster.random.random_range(0..60) {
+                0 => cluster.live.retain(|it| *it != node),
+                1..=3 => cluster.live.extend([node]),
+                4 => host.is_drained = is_on,
+                5 => host.replicas.values_mut().for_each(|it| *it = Observed::Gone),
+                6 => cluster.update(is_on),
+                7 => drop(cluster.registry.edit("web", Edit::Rollback)),
+                _ => {}
+            }
+            cluster.tick();
+        }
+        assert!(cluster.started.values().all(|node| *node == 1), "{:?}", cluster.started);
+    });
+}
+
+#[test]
+fn a_replica_waits_for_the_host_of_its_volume_until_that_is_removed() {
+    let mut cluster = Cluster::with_template(0, 1, with_volume(), |_| {});
+    assert_eq!(cluster.settle(), [1, 0, 0]);
+    cluster.live.remove(&1);
+    assert_eq!(cluster.settle(), [0, 0, 0]);
+    let waiting = cluster.web().replicas.iter().find(|it| it.is_active()).unwrap();
+    assert_eq!(waiting.reason, "volume data is on node n1, which is down");
+    cluster.hosts.remove(&1);
+    assert_eq!(cluster.settle(), [0, 1, 0]);
+}
+
+#[test]
+fn a_rollback_goes_only_to_a_version_that_worked() {
+    let mut cluster = Cluster::new(0, 2, |_| {});
+    cluster.settle();
+    cluster.update(false);
+    cluster.settle();
+    cluster.registry.edit("web", Edit::Rollback).unwrap();
+    cluster.settle();
+    cluster.assert_converged(1);
+    cluster.update(true);
+    cluster.settle();
+    assert!(cluster.registry.edit("web", Edit::Rollback).is_err());
+    cluster.assert_converged(1);
+
+    let mut cluster = Cluster::new(0, 2, |_| {});
+    cluster.broken.insert(1);
+    cluster.settle();
+    cluster.update(false);
+    cluster.settle();
+    assert!(cluster.registry.edit("web", Edit::Rollback).is_err());
+    cluster.assert_converged(2);
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use crate::registry::roll_back;
 use crate::report::Observed;
 use crate::scheduler::{Nodes, choose};
+use crate::storage::Storage;
 use dvs_api::service::ReplicaState::{
     self, Failed, Lost, Pending, Ready, Starting, Stopping, Waiting,
 };
@@ -15,6 +16,8 @@ use std::time::Duration;
 const HISTORY: usize = 4;
 /// A replica that was ready for this long ends its slot's crash loop.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// A version does not work if each of its slots has failed so often in a row.
+const BROKEN_AFTER: u32 = 2;
 const MAX_BACKOFF_SECONDS: u64 = 60;
 /// Replicas move only to a node that has been up for this long.
 const REBALANCE_AFTER: Duration = Duration::from_secs(30);
@@ -27,6 +30,7 @@ const NODE_RESTARTED: &str = "it ended with its node";
 pub(crate) struct Slots<'a, 'b> {
     pub(crate) service: &'a mut Service,
     pub(crate) nodes: &'a mut Nodes<'b>,
+    pub(crate) storage: Storage<'a>,
     pub(crate) live: &'a BTreeSet<u16>,
     pub(crate) may_place: bool,
     pub(crate) now: Duration,
@@ -42,6 +46,7 @@ fn backoff(failures: u32) -> Duration {
 impl Slots<'_, '_> {
     pub(crate) fn reconcile(mut self) {
         (0..self.service.replicas.len()).for_each(|index| self.observe(index));
+        self.forget_broken_version();
         if self.service.current.spec.is_global() && !self.service.is_removed {
             self.service.desired = self.eligible_nodes();
         }
@@ -81,10 +86,12 @@ impl Slots<'_, '_> {
 
     /// Applies what a replica's host has reported, or the loss of that host.
     fn observe(&mut self, index: usize) {
+        let is_stable = self.is_ready_for(index, STABLE_AFTER);
         let replica = &mut self.service.replicas[index];
         let Some((node, _)) = replica.node else { return };
         let observed = self.nodes.get(&node).and_then(|it| it.report.replicas.get(&replica.id));
         let is_live = self.live.contains(&node);
+        replica.failures *= u32::from(!is_stable);
         match (replica.state, observed) {
             (Failed | Lost, _) if self.service.is_removed => replica.state = Stopping,
             (Stopping, _) if !is_live || observed == Some(&Observed::Gone) => replica.node = None,
@@ -98,12 +105,23 @@ impl Slots<'_, '_> {
         }
     }
 
+    /// Keeps rollbacks from a version that was in a crash loop when the update began.
+    fn forget_broken_version(&mut self) {
+        let Service { previous, current, replicas, rollout, .. } = &mut *self.service;
+        previous.take_if(|old| {
+            let mut own =
+                replicas.iter().filter(|it| it.is_active() && it.version == old.number).peekable();
+            *rollout == Rollout::Updating
+                && old.number != current.number
+                && own.peek().is_some()
+                && own.all(|it| it.failures >= BROKEN_AFTER)
+        });
+    }
+
     /// Records the end of a replica, and gives its slot another.
     fn end(&mut self, index: usize, state: ReplicaState, why: &str) {
-        let was_stable = self.is_ready_for(index, STABLE_AFTER);
         let replica = &mut self.service.replicas[index];
         (replica.state, replica.reason) = (state, why.into());
-        replica.failures *= u32::from(!was_stable);
         let (ended, service) = (replica.clone(), &mut *self.service);
         // A replica whose move has failed stays where it is.
         let moving = service
@@ -205,7 +223,7 @@ impl Slots<'_, '_> {
             return;
         }
         let has_predecessor = self.has_predecessor(index);
-        match choose(self.nodes, self.service, index, false) {
+        match choose((self.nodes, self.storage), self.service, index, false) {
             Ok(number) if !(has_predecessor && self.service.current.spec.stops_first()) => {
                 let (replica, Some(node)) =
                     (&mut self.service.replicas[index], self.nodes.get_mut(&number))
@@ -220,7 +238,8 @@ impl Slots<'_, '_> {
                 self.set(index, Starting, "");
             }
             Err(why)
-                if !has_predecessor || choose(self.nodes, self.service, index, true).is_err() =>
+                if !has_predecessor
+                    || choose((self.nodes, self.storage), self.service, index, true).is_err() =>
             {
                 self.set(index, Pending, &why);
             }
@@ -281,7 +300,8 @@ impl Slots<'_, '_> {
         let old = replicas.iter().position(|it| it.state == Ready && it.is_on(source));
         let Some(old) = old.filter(|_| !counts.is_empty()) else { return };
         let new = self.add(self.service.replicas[old].slot, true);
-        if choose(self.nodes, self.service, new, false).is_ok_and(|node| counts.contains_key(&node))
+        if choose((self.nodes, self.storage), self.service, new, false)
+            .is_ok_and(|node| counts.contains_key(&node))
         {
             self.service.replicas[old].reason = REBALANCING.into();
             self.place(new, Some(old));

@@ -9,8 +9,9 @@
 //!     nodes/NAME/           its daemons
 //!   trees/PID.MINOR…/       one file tree that cannot end by itself if that process is killed: lock
 //! STATE/                    0700; /var/lib/dvs for root, else $XDG_STATE_HOME/dvs
+//!   machine-1               the machine that it belongs to
 //!   dc-ID/                  files of one container: lock, upper
-//!   kept/NODE/ID/           a detached container, also ended: record, output
+//!   kept/NODE/ID/           a detached container, also ended: record, log.*
 //! ```
 //!
 //! Every folder's owner holds a lock on its file `lock`, which the kernel drops however the
@@ -103,14 +104,19 @@ impl Folders {
     #[must_use]
     pub fn of_process() -> Self {
         let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
-        Folders::of(&Surroundings {
+        let surroundings = Surroundings {
             uid: own_uid(),
             run: variable(RUN_VARIABLE),
             state: variable(STATE_VARIABLE),
             xdg_runtime: variable("XDG_RUNTIME_DIR"),
             xdg_state: variable("XDG_STATE_HOME"),
             home: variable("HOME"),
-        })
+        };
+        let mut folders = Folders::of(&surroundings);
+        if surroundings.uid != 0 && surroundings.state.as_ref() != Some(&folders.state) {
+            folders.state = crate::machine::own_folder(&folders);
+        }
+        folders
     }
 
     /// Makes `RUN` and its sub-folders, private to this user.
@@ -236,6 +242,7 @@ impl Folders {
 
     /// Removes the folders that hold nothing, so that after the last command nothing is left.
     pub fn tidy(&self) {
+        crate::machine::release_if_empty(&self.state);
         for folder in [
             self.nodes(),
             self.shims(),

@@ -1,20 +1,28 @@
-//! Named networks. A network is nothing but its name: it is there while a container of the cluster is in it, and one
-//! that was created is listed on its host without any, too.
+//! Named networks. A network is there while a container is in it, and one that was created is listed on its host without
+//! any, too. Its name means the same on all hosts, unless Docker's API has made it local.
 
 use dvs_api::error::reason;
 pub use dvs_api::network::NetworkChange;
-use dvs_api::network::check_name;
-use dvs_api::protocol::Failure;
+use dvs_api::network::{Scope, check_name};
+use dvs_api::protocol::{ContainerOptions, Failure};
 use dvs_api::service::Labels;
+use dvs_api::settings::Settings;
 use dvs_api::{Error, ErrorKind};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::Path;
 
 /// Holds a folder for each, in the state folder.
 const FOLDER: &str = "networks";
-/// The only file in such a folder, if the network has labels.
+/// A file in such a folder, if the network has labels.
 const LABELS: &str = "labels-v1";
+/// An empty file there, if the network is local.
+const LOCAL: &str = "local";
+/// Docker's default network, which every host has.
+pub const BRIDGE: &str = "bridge";
+/// Marks the networks of Docker Compose, for which releases up to 926cee9b wrote no [`LOCAL`].
+const COMPOSE_LABEL: &str = "com.docker.compose.network";
 
 /// The names of those that were created.
 #[must_use]
@@ -48,6 +56,36 @@ pub fn create_with_labels(state: &Path, name: &str, labels: &Labels) -> Result<(
     } else {
         Ok(())
     }
+}
+
+/// Creates a network that only this host's containers are in.
+pub fn create_local(state: &Path, name: &str, labels: &Labels) -> Result<(), Failure> {
+    create_with_labels(state, name, labels)?;
+    let folder = state.join(FOLDER).join(name);
+    crate::durable::replace(&folder, LOCAL, &[]).map_err(|error| {
+        // It must not stay as a network of the whole cluster.
+        let _ = fs::remove_dir_all(&folder);
+        failed(&folder, &error)
+    })
+}
+
+/// Whether a name means a network of this host alone.
+#[must_use]
+pub fn is_local(state: &Path, name: &str) -> bool {
+    name == BRIDGE
+        || state.join(FOLDER).join(name).join(LOCAL).exists()
+        || labels(state, name).contains_key(COMPOSE_LABEL)
+}
+
+/// The scope of each of a container's networks. One that has come from another host has brought its scopes along.
+#[must_use]
+pub fn scopes(state: &Path, options: &ContainerOptions) -> BTreeMap<String, Scope> {
+    let stored = Settings::of(options).unwrap_or_default().network_scopes;
+    let scope = |name: &String| {
+        let here = || is_local(state, name).then(|| crate::machine::host_id(state));
+        (name.clone(), stored.get(name).copied().unwrap_or_else(here))
+    };
+    options.networks.iter().map(scope).collect()
 }
 
 /// The labels of a network.

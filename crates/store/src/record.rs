@@ -11,7 +11,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Holds one folder per node, in the state folder.
-const FOLDER: &str = "kept";
+pub(crate) const FOLDER: &str = "kept";
 /// Version of the record's form.
 const VERSION: u16 = 4;
 /// Most bytes of a record: arguments and environment (2 MiB) and room to spare.

@@ -434,6 +434,28 @@ pub fn release_free_memory() {
     unsafe { libc::malloc_trim(0) };
 }
 
+/// Lets the calling thread run promptly on a busy host. It must need little CPU time.
+///
+/// The thread gets the nice value -20 if the process may lower that, and from Linux 6.12 the shortest time slice. Threads
+/// and processes that it creates inherit neither.
+pub fn raise_thread_priority() {
+    /// `struct sched_attr` in its first version: size, policy, flags, nice, priority, runtime, deadline and period.
+    #[repr(C)]
+    struct Attributes(u32, u32, u64, i32, u32, u64, u64, u64);
+    const SLICE_NANOSECONDS: u64 = 100_000;
+    let set = |nice| {
+        let (size, flags) = (size_of::<Attributes>() as u32, libc::SCHED_FLAG_RESET_ON_FORK as u64);
+        let attributes =
+            Attributes(size, libc::SCHED_OTHER as u32, flags, nice, 0, SLICE_NANOSECONDS, 0, 0);
+        // SAFETY: the pointer is to a live structure of the size that it states.
+        unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) == 0 }
+    };
+    if !set(-20) {
+        // SAFETY: integers only.
+        set(unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) });
+    }
+}
+
 /// Sets the nice value of a process (0: this one).
 ///
 /// # Errors

@@ -24,6 +24,8 @@ const CLEANUP: Duration = Duration::from_secs(20);
 const END: Duration = Duration::from_secs(60);
 /// An empty lock file that may outlive a killed command; the next command removes it.
 const EMPTY_LOCK: &str = "guard";
+/// The file that binds a state folder to its machine.
+const MACHINE: &str = "machine-1";
 /// Time for one of the long programs.
 const LONG: Duration = Duration::from_secs(180);
 /// Most system calls of a daemon until it serves its container.
@@ -228,7 +230,8 @@ impl Stress {
                 .collect();
             for folder in [self.dvs.run_folder().join("sessions"), self.dvs.state_folder()] {
                 let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-                let names = entries.filter(|entry| entry.file_name() != EMPTY_LOCK);
+                let names =
+                    entries.filter(|it| it.file_name() != EMPTY_LOCK && it.file_name() != MACHINE);
                 left.extend(names.map(|entry| entry.path().display().to_string()));
             }
             if left.is_empty() {

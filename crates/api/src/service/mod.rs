@@ -49,12 +49,14 @@ pub enum Edit {
     },
     /// Sets the least and the greatest number of replicas.
     Scale(u32, u32),
-    /// Returns to the previous version.
-    Rollback,
+    /// The rollback of releases up to 926cee9b, which their logs hold. It also returns to a version that has failed.
+    Swap,
     /// Stops the replicas, then forgets the service.
     Remove,
     /// Adds and removes labels of a node.
     LabelNode(Labels, Vec<String>),
+    /// Returns to the previous version, unless its update has failed or was cancelled.
+    Rollback,
 }
 
 /// A request to any daemon of the cluster.

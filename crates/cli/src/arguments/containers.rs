@@ -52,6 +52,9 @@ pub(crate) struct LifeArguments {
     /// Seconds from the stop signal until the container is killed [default: 10].
     #[arg(long, value_name = "S")]
     pub(crate) stop_timeout: Option<u32>,
+    /// The log of a detached container holds max-size times max-file bytes [default: 100m in all].
+    #[arg(long, value_name = "max-size=SIZE|max-file=N")]
+    pub(crate) log_opt: Vec<dvs_engine::syntax::log_options::LogOption>,
     /// Program to run in place of CMD's first word, which becomes its first argument; empty: none.
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) entrypoint: Option<OsString>,
@@ -101,6 +104,7 @@ impl Default for LifeArguments {
             label_file: Vec::new(),
             stop_signal: None,
             stop_timeout: None,
+            log_opt: Vec::new(),
             entrypoint: None,
             ulimit: Vec::new(),
             init: None,

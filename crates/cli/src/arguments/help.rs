@@ -32,7 +32,7 @@ const RUN_FLAGS: [(&str, &str); 10] = [
     ("Resources", "cpus memory pids total-cpus total-memory total-pids cpu-shares view"),
     (
         "Detached containers",
-        "detach name rm restart label label-file stop-signal stop-timeout detach-keys json",
+        "detach name rm restart label label-file stop-signal stop-timeout log-opt detach-keys json",
     ),
     ("Loss of a host", "retry-lost copies min-copies checkpoint-every rollback"),
     (

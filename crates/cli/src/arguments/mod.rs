@@ -372,7 +372,7 @@ pub(crate) struct RunArguments {
     /// When to ask the image's registry [default: missing].
     #[arg(long, value_parser = choice::<PullPolicy>())]
     pub(crate) pull: Option<PullPolicy>,
-    /// Show no progress while the image is pulled.
+    /// Show no progress while the image is pulled, and do not name withheld variables.
     #[arg(short, long)]
     pub(crate) quiet: bool,
     /// Without root: give the container your subordinate ids instead of one user [default: with an OCI image or -u, if you

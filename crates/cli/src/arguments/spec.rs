@@ -104,6 +104,7 @@ impl RunArguments {
             min_copies: life.min_copies,
             rollback: life.rollback,
             stop_timeout: life.stop_timeout,
+            log_options: life.log_opt.clone(),
             health: HealthSpec {
                 test: test.or(life.no_healthcheck.then_some(HealthTest::Disabled)),
                 retries: life.health_retries,
@@ -148,7 +149,7 @@ mod tests {
             --trusted-network=10.0.0.0/8 --add-host=x:host-gateway --nodes=2:3 --place=spread --no-balance --cpus=1 \
             --memory=1g --pids=9 --total-cpus=2 --total-memory=2g --total-pids=8 --cpu-shares=7 --view=dc --vos=uml \
             --instances=2 --kernel=k --disk=d:1g --restart=always --copies=3 --min-copies=2 --stop-signal=INT \
-            --stop-timeout=4 --init --health-cmd=c --health-interval=1s --health-timeout=2s --health-retries=5 \
+            --stop-timeout=4 --log-opt=max-file=2 --init --health-cmd=c --health-interval=1s --health-timeout=2s --health-retries=5 \
             --health-start-period=3s --health-start-interval=4s --retry-lost=2 --checkpoint-every=9s --rollback -- true";
         let grammar = RunArguments::augment_args(clap::Command::new("run").no_binary_name(true));
         let lines =

@@ -2,10 +2,10 @@
 
 use crate::arguments::containers::LogsArguments;
 use crate::caller::engine;
-use crate::failure::Failure;
+use crate::failure::{Failure, print_warning};
 use crate::output::put;
 use dvs_api::client::Client;
-use dvs_api::manage::{ManageRequest, ManageResponse, OutputPiece};
+use dvs_api::manage::{ContainerDetails, ManageRequest, ManageResponse, OutputGap, OutputPiece};
 use dvs_api::protocol::{Request, Response};
 use dvs_engine::syntax::times;
 use dvs_sys::clock;
@@ -17,10 +17,12 @@ use dvs_sys::clock;
 pub(crate) fn logs(arguments: &LogsArguments) -> Result<u8, Failure> {
     let (mut form, range) =
         (Form::new(arguments.timestamps, arguments.list.json), range(arguments)?);
-    read(engine().find(&arguments.container)?, range, arguments.follow, &mut |piece| {
+    let (client, found) = engine().find(&arguments.container)?;
+    let name = found.info.name.clone();
+    let code = read((client, &name, Some(found)), range, arguments.follow, &mut |piece| {
         form.write(piece)
     })?;
-    form.finish().map(|()| 0)
+    form.finish().map(|()| code)
 }
 
 /// The earliest time and the number of lines.
@@ -39,13 +41,15 @@ pub(crate) fn range(arguments: &LogsArguments) -> Result<Range, Failure> {
     Ok((since, tail))
 }
 
-/// Passes a container's output to `take`, until that returns false.
+/// Passes a container's output to `take`, until that returns false. An ended replica has a log, but no details.
+///
+/// Returns the exit code, which is 1 if output was dropped before it could be read.
 pub(crate) fn read(
-    (mut client, mut found): (Client, dvs_api::manage::ContainerDetails),
+    (mut client, name, mut found): (Client, &str, Option<ContainerDetails>),
     (since, tail): Range,
     follow: bool,
     take: &mut dyn FnMut(&OutputPiece) -> Result<bool, Failure>,
-) -> Result<(), Failure> {
+) -> Result<u8, Failure> {
     let ask = |client: &Client, name: &str, since, tail| {
         client.be_patient()?;
         let name = name.to_owned();
@@ -53,20 +57,22 @@ pub(crate) fn read(
         client.send(&Request::Manage(request), &[])
     };
     // A daemon that has ended is noticed by the first answer.
-    drop(ask(&client, &found.info.name, since, tail));
-    // Time of the last piece: the next daemon goes on behind it.
-    let mut told = None;
+    drop(ask(&client, name, since, tail));
+    // The time of the last piece: the next daemon goes on behind it.
+    let (mut told, mut is_resumed, mut code) = (None, false, 0);
     loop {
-        let response = match client.receive() {
-            Ok((response, _)) => response,
-            Err(failure) => {
-                client = engine().home_again(&client, &mut found, failure)?;
+        let response = match (client.receive(), &mut found) {
+            (Ok((response, _)), _) => response,
+            (Err(failure), None) => return Err(failure),
+            (Err(failure), Some(found)) => {
+                client = engine().home_again(&client, found, failure)?;
                 let asked = match told {
                     Some(time) => ask(&client, &found.info.name, Some(time + 1), None),
                     None => ask(&client, &found.info.name, since, tail),
                 };
                 // That one may have ended, too: then the next answer says so.
                 drop(asked);
+                is_resumed = told.is_some();
                 continue;
             }
         };
@@ -75,12 +81,17 @@ pub(crate) fn read(
                 for piece in &pieces {
                     if !take(piece)? {
                         // Nobody reads any more.
-                        return Ok(());
+                        return Ok(code);
                     }
                     told = Some(piece.time);
                 }
             }
-            Response::Done => return Ok(()),
+            Response::Manage(ManageResponse::Gap(gap)) => {
+                let gap = if is_resumed { OutputGap::Missed } else { gap };
+                print_warning(&gap.describe(name));
+                code |= u8::from(gap == OutputGap::Missed);
+            }
+            Response::Done => return Ok(code),
             other => return Err(client.unexpected(&other)),
         }
     }

@@ -22,9 +22,7 @@ use crate::caller::engine;
 use crate::cluster::{forward, routing};
 use crate::failure::{Failure, print_warning};
 use crate::output;
-use dvs_api::manage::{
-    ContainerDetails, ContainerState, ManageRequest, ManageResponse, NewLimits, NewSize,
-};
+use dvs_api::manage::{ContainerState, ManageRequest, ManageResponse, NewLimits, NewSize};
 use dvs_api::names;
 pub(crate) use dvs_engine::containers::{AGAIN, ask, of_node};
 use dvs_engine::syntax::named_signals;
@@ -169,15 +167,9 @@ fn remove_each(containers: &[String], list: &ListArguments, force: bool) -> Resu
 /// # Errors
 /// See [`each`].
 pub(crate) fn prune(list: &ListArguments) -> Result<u8, Failure> {
-    let all = engine().local_containers(true);
-    // One that is being replaced may have to run again.
-    let successors = all.iter().filter_map(|it| dvs_api::deploy::Successor::of(&it.options));
-    let replaced = Vec::from_iter(successors.map(|it| format!("{:016x}", it.predecessor)));
-    let ended = |it: &ContainerDetails| {
-        it.state == ContainerState::Exited && !replaced.iter().any(|id| it.has_id(id))
-    };
-    let names: Vec<String> =
-        all.into_iter().filter(ended).map(|container| container.info.name).collect();
+    let ended =
+        engine().prunable_containers().into_iter().filter(|it| it.state == ContainerState::Exited);
+    let names = Vec::from_iter(ended.map(|it| it.info.name));
     remove_each(&names, list, false)
 }
 

@@ -58,9 +58,9 @@ Run it on any surviving member. If none is left, make a new cluster first: dvs n
         #[command(flatten)]
         list: ListArguments,
     },
-    /// Continue from this host's log after a majority of the voters is lost for good.
+    /// Renew expired certificates, or continue from this host's log after a majority of the voters is lost for good.
     #[command(after_help = "Examples:
-  dvs cluster recover             names the hosts that it would remove
+  dvs cluster recover             renews certificates, or names the hosts that it would remove
   dvs cluster recover --force
 
 Start every surviving host first. Changes that only the lost voters hold are lost with them.")]

@@ -117,6 +117,7 @@ pub(super) fn list(arguments: &ListArguments) -> Result<(), Failure> {
             row["set_aside"] = own
                 .map(|(node, (_, path))| json!({ "node": node, "path": path.to_string_lossy() }))
                 .collect();
+            row["reason"] = overview.reason(engine(), placement).into();
             row
         };
         return output::print_json(&placements.iter().map(row).collect());
@@ -134,8 +135,8 @@ pub(super) fn list(arguments: &ListArguments) -> Result<(), Failure> {
         {
             print_warning(&format!("the checkpoints of {placement}: {why}"));
         }
-        if overview.waiting.contains(&placement.id) {
-            print_warning(&overview.catalog.unconfirmed(placement).message);
+        if let Some(why) = overview.reason(engine(), placement) {
+            print_warning(&why);
         } else if (1..overview.min_copies(placement).into())
             .contains(&overview.catalog.available(placement))
         {

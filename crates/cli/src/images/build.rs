@@ -290,8 +290,7 @@ fn read_ignore(
     checkout: Option<&Path>,
 ) -> Result<Ignore, Failure> {
     let own = dockerfile.map(|it| it.with_added_extension("dockerignore"));
-    let mut paths =
-        own.into_iter().chain([".dockerignore", ".containerignore"].map(|it| context.join(it)));
+    let mut paths = own.into_iter().chain(Ignore::FILES.map(|it| context.join(it)));
     let Some(path) = paths.find(|it| it.exists()) else { return Ok(Ignore::default()) };
     let text = read_inside(&path, checkout).map_err(of_file(&path))?;
     Ignore::parse(&text).map_err(|failure| Failure::new(format!("{}, {failure}", path.display())))

@@ -18,6 +18,7 @@ use dvs_engine::syntax::detach_keys::DetachKeys;
 use dvs_engine::{Plan, daemons};
 use dvs_image::Name;
 use dvs_store::folders::Folders;
+use std::io::IsTerminal;
 use std::path::Path;
 
 /// `dvs run`.
@@ -45,6 +46,10 @@ fn start(arguments: &RunArguments) -> Result<u8, Failure> {
 fn resolve(arguments: &RunArguments) -> Result<Plan, Failure> {
     let plan = engine().resolve(&arguments.spec()?, &caller(arguments.quiet))?;
     plan.warnings.iter().for_each(|warning| print_warning(warning));
+    if !plan.withheld.is_empty() && !arguments.quiet && std::io::stderr().is_terminal() {
+        let names = plan.withheld.join(", ");
+        print_warning(&format!("withheld as secrets: {names}; pass one with -e NAME"));
+    }
     Ok(plan)
 }
 

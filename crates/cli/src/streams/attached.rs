@@ -9,7 +9,7 @@ use crate::streams::attach::Signals;
 use crate::streams::detach::Typing;
 use crate::streams::terminal::{self, Raw};
 use dvs_api::manage::ContainerState;
-use dvs_api::manage::{ManageRequest, ManageResponse};
+use dvs_api::manage::{ManageRequest, ManageResponse, OutputGap};
 use dvs_api::protocol::{Request, Response};
 use dvs_engine::line::Line;
 use dvs_engine::syntax::detach_keys::DetachKeys;
@@ -66,7 +66,7 @@ pub(crate) fn follow(
     }
     let typing = input.as_ref().zip(keys).map(|(to, keys)| Typing::start(to.as_fd(), keys));
     let typing = typing.transpose()?;
-    let mut form = Form::new(false, false);
+    let (mut form, mut has_missed) = (Form::new(false, false), false);
     let code = loop {
         let ours = std::io::stdin();
         let mut waits = vec![Poll::readable(line.as_fd()), Poll::readable(signals.as_fd())];
@@ -105,6 +105,10 @@ pub(crate) fn follow(
                         }
                     }
                 }
+                Response::Manage(ManageResponse::Gap(_)) => {
+                    crate::failure::print_warning(&OutputGap::Missed.describe("the container"));
+                    has_missed = true;
+                }
                 Response::Manage(ManageResponse::Exit(code)) => break code,
                 Response::Manage(ManageResponse::Attached { .. }) if line.take_moved() => {
                     let input = descriptors.into_iter().next();
@@ -117,5 +121,6 @@ pub(crate) fn follow(
         }
     };
     drop(raw);
+    let code = code.max(has_missed.into());
     typing.iter().try_for_each(|typing| typing.check(code)).map(|()| code)
 }

@@ -23,6 +23,7 @@ mod inherited_sockets;
 mod input;
 mod lifecycle;
 mod long_runs;
+mod losses;
 mod migration;
 mod network;
 mod network_limits;

@@ -381,7 +381,7 @@ mod smoke {
         fs::write(&path, FILE.replace("hello", "changed")).unwrap();
         assert_eq!(world.output(&["up"]).good(), "keep work-db\nreplace work-web\n");
         crate::world::eventually("it changed", || {
-            world.output(&["logs", "work-web"]).out == "changed\n"
+            world.output(&["logs", "work-web"]).out == "hello\nchanged\n"
         });
         let fewer = FILE.split("  db:").next().unwrap().replace("depends_on: [db]", "");
         fs::write(&path, fewer).unwrap();

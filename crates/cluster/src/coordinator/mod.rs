@@ -3,6 +3,7 @@
 //! Up to five hosts hold the log. Every host sends its requests to the leader, over one tokio thread. A node outside a
 //! cluster runs the same code as the only voter of a private log.
 
+mod expiry;
 mod forward;
 mod heartbeat;
 mod idle_links;
@@ -84,6 +85,7 @@ pub struct Coordinator {
     unlinked_since: Mutex<BTreeMap<u16, std::time::Instant>>,
     /// According to the leader's last answer to a heartbeat.
     lost_hosts: Mutex<BTreeSet<u16>>,
+    offer: Mutex<Option<expiry::Offer>>,
 }
 
 /// This host's replica.
@@ -179,10 +181,14 @@ impl Coordinator {
             level: watch::Sender::default(),
             unlinked_since: Mutex::default(),
             lost_hosts: Mutex::default(),
+            offer: Mutex::default(),
         });
         if let Some(membership) = &coordinator.membership {
             let weak = Arc::downgrade(&coordinator);
-            membership.set_visitor(Arc::new(move |question| weak.upgrade()?.admit(question)));
+            membership.set_visitor(Arc::new(move |question| {
+                let this = weak.upgrade()?;
+                this.answer_expired(question).or_else(|| this.admit(question))
+            }));
         }
         runtime.spawn(Arc::clone(&coordinator).find_leaders());
         runtime.spawn(Arc::clone(&coordinator).send_heartbeats());
@@ -191,6 +197,8 @@ impl Coordinator {
         }
         let supervise = Arc::clone(&coordinator).supervise(queue);
         let thread = std::thread::Builder::new().name("consensus".into()).spawn(move || {
+            // A host whose heartbeats wait behind busy programs would be declared lost.
+            dvs_sys::process::raise_thread_priority();
             runtime.block_on(supervise);
             runtime.shutdown_timeout(std::time::Duration::from_secs(1));
         });

@@ -76,9 +76,20 @@ impl Coordinator {
         self.reseed(state, &hosts, force)
     }
 
-    /// Continues from this host's copy of the log, after a majority of the voters is lost for good.
+    /// Renews expired certificates, or continues from this host's copy of the log after a majority of the voters is lost
+    /// for good.
     pub fn recover(self: &Arc<Self>, force: bool) -> Result<(), Failure> {
-        let (hosts, current) = self.inspect_cluster()?;
+        let (mut hosts, mut current) = self.inspect_cluster()?;
+        let office = match &current {
+            Some(state) => state.office.clone(),
+            None => self.replay()?.and_then(|it| it.office),
+        };
+        if office.map_or(Ok(false), |it| self.offer_certificates(it))? {
+            (hosts, current) = self.inspect_cluster()?;
+            if current.is_some() {
+                return Ok(());
+            }
+        }
         if current.is_some() {
             return Err(Failure::new(
                 "the cluster has a majority and needs no recovery; remove a lost host with: dvs node rm NODE",
@@ -88,14 +99,8 @@ impl Coordinator {
             .iter()
             .filter_map(|(node, probed)| Some((probed.position?, *node == self.node, *node)))
             .max();
-        match (newest, self.local()) {
-            (Some((_, true, _)), Some(local)) => {
-                let replayed = SharedState::default();
-                let read = local.replica.store().replay(&replayed);
-                read.map_err(|error| {
-                    Failure::new(format!("cannot read the consensus log: {error}"))
-                })?;
-                let mut state = std::mem::take(&mut *lock(&replayed.current));
+        match (newest, self.replay()?) {
+            (Some((_, true, _)), Some(mut state)) => {
                 state.placements.distrust(counter_floor());
                 self.reseed(state, &hosts, force)
             }
@@ -107,6 +112,16 @@ impl Coordinator {
                 "no reachable host has a copy of the log; use a backup: dvs cluster restore FILE",
             )),
         }
+    }
+
+    /// The state in this host's copy of the log.
+    fn replay(&self) -> Result<Option<State>, Failure> {
+        let (Some(local), replayed) = (self.local(), SharedState::default()) else {
+            return Ok(None);
+        };
+        let read = local.replica.store().replay(&replayed);
+        read.map_err(|error| Failure::new(format!("cannot read the consensus log: {error}")))?;
+        Ok(Some(std::mem::take(&mut *lock(&replayed.current))))
     }
 
     fn inspect_cluster(self: &Arc<Self>) -> Result<Survey, Failure> {

@@ -87,6 +87,10 @@ impl Local {
         let (term, began) = (self.established_term().await?, Instant::now());
         let plan = {
             let (mut leadership, state) = (self.leadership(term)?, self.state());
+            let members = state.office.iter().flat_map(|it| &it.registrar.roster.members);
+            leadership
+                .reconciler
+                .set_members(members.map(|it| (it.node, it.name.clone())).collect());
             leadership.reconciler.plan(&state.services, &state.live_hosts(), now(), &mut || {
                 u64::from_le_bytes(dvs_dvk::tls::secret())
             })

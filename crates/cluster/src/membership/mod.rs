@@ -78,6 +78,8 @@ struct State {
     attempts: u32,
     /// The others do not accept our certificate.
     refused: bool,
+    /// When the interim certificate ends that it shows in place of its expired one.
+    interim_ends: u64,
 }
 
 /// What is to be done now.
@@ -99,6 +101,8 @@ pub(crate) fn now() -> u64 {
 }
 
 impl Membership {
+    pub(crate) const EXPIRED: &str = "this host's certificate has expired, or its clock is wrong; start all hosts, then run on one of the voters: dvs cluster recover";
+
     /// Takes the host's place in its cluster: gives the node its certificate and listens.
     ///
     /// # Errors
@@ -129,6 +133,7 @@ impl Membership {
                 told: BTreeMap::new(),
                 attempts: 0,
                 refused: false,
+                interim_ends: 0,
                 identity: identity.clone(),
             }),
             woken: Condvar::new(),
@@ -256,10 +261,7 @@ impl Membership {
     pub fn warning(&self) -> Option<String> {
         let state = self.lock();
         if state.identity.ends < now() {
-            return Some(format!(
-                "this host's certificate has expired, or its clock is wrong; remove it on another member (dvs node rm {}), leave the cluster here (dvs node stop, dvs node leave) and join it again",
-                state.identity.name
-            ));
+            return Some(Membership::EXPIRED.into());
         }
         state.refused.then(|| {
             "the cluster does not accept this host's certificate: it was removed from there; leave the cluster (dvs node stop, dvs node leave) and join it again".to_owned()
@@ -364,6 +366,30 @@ impl Membership {
             authority: fingerprint(&state.identity.authority),
             secret: secret(),
         }
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        self.lock().identity.ends < now()
+    }
+
+    pub(crate) fn needs_interim(&self) -> bool {
+        self.has_expired() && self.lock().interim_ends < now()
+    }
+
+    /// Shows another certificate for the same key. It is not stored, so the expired one can get the next.
+    pub(crate) fn use_interim(
+        self: &Arc<Self>,
+        dvk: &Node,
+        certificate: Vec<u8>,
+        ends: u64,
+    ) -> Result<(), Failure> {
+        let mut state = self.lock();
+        let identity = Identity { certificate, ..state.identity.clone() };
+        self.use_credentials(dvk, &identity).map_err(|error| Failure::new(error.to_string()))?;
+        state.interim_ends = ends;
+        drop(state);
+        self.wake();
+        Ok(())
     }
 
     /// From now on this certificate and key are shown. The lives of links go on.

@@ -97,7 +97,7 @@ impl std::fmt::Debug for Identity {
 }
 
 /// What the registrar keeps.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Office {
     pub(crate) registrar: Registrar,
     /// The authority's certificate and private key.

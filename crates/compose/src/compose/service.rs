@@ -7,6 +7,7 @@ use super::{Context, Failure, Field, INCOMPLETE, MARK, PROJECT, SERVICE, Service
 use super::{expand_home, images, secrets, unset_warnings, volumes};
 use crate::dotenv::Variables;
 use dvs_engine::images::OCI_PREFIX;
+use dvs_engine::syntax::log_options::LogOption;
 use dvs_engine::syntax::ports;
 use dvs_engine::syntax::times;
 use std::collections::{HashMap, HashSet};
@@ -17,7 +18,7 @@ const DEFAULT: &str = "default";
 const WITHOUT_EFFECT: &str = "annotations attach blkio_config cgroup cgroup_parent cpu_count \
     cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpuset credential_spec \
     develop dns dns_opt dns_search domainname external_links group_add ipc isolation \
-    label_file links logging mac_address mem_reservation mem_swappiness memswap_limit \
+    label_file links mac_address mem_reservation mem_swappiness memswap_limit \
     oom_kill_disable oom_score_adj pid platform post_start pre_stop pull_policy scale \
     storage_opt sysctls userns_mode uts";
 /// Keys whose value is that of a flag.
@@ -168,6 +169,7 @@ impl Translator<'_> {
                 }
             }
             "healthcheck" => self.health_check(field)?,
+            "logging" => self.logging(field)?,
             "deploy" => self.deploy(field)?,
             "tmpfs" | "cap_drop" | "cap_add" => {
                 field.texts()?.iter().for_each(|it| self.add(&same_name(), it));
@@ -353,6 +355,24 @@ impl Translator<'_> {
                     addresses.text()?
                 };
                 self.add("--add-host", format!("{name}={addresses}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Every log is stored as Docker's `json-file` and `local` drivers store it.
+    fn logging(&mut self, field: &Field<'_>) -> Result<(), Failure> {
+        field.check_keys("driver, options")?;
+        if !["", "json-file", "local"].contains(&field.text_of("driver")?.as_str()) {
+            self.ignore(field);
+            return Ok(());
+        }
+        let Some(options) = field.get("options") else { return Ok(()) };
+        for (name, value) in options.options()? {
+            if LogOption::NAMES.contains(&name) {
+                self.add("--log-opt", format!("{name}={}", value.text()?));
+            } else {
+                self.ignore(&value);
             }
         }
         Ok(())

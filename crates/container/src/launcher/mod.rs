@@ -267,7 +267,11 @@ impl Launcher {
                 self.report(&LauncherEvent::Signalled { request, errno })
             }
             LauncherRequest::Open { request, path, flags } => {
-                self.opened(request, open(&path, flags).map(|file| vec![OwnedFd::from(file)]))
+                const LOOKUP: i32 = libc::O_PATH | libc::O_NOFOLLOW;
+                let file = open(&path, flags);
+                // A lookup alone leaves expired attributes in the kernel.
+                file.iter().filter(|_| flags & LOOKUP == LOOKUP).for_each(|it| drop(it.metadata()));
+                self.opened(request, file.map(|file| vec![OwnedFd::from(file)]))
             }
             LauncherRequest::Socket { request, socket } => {
                 let made = self.sockets.make(self.alone, self.base.calls, &socket, &passed);

@@ -31,6 +31,20 @@ enum Found {
     Followed(Served),
 }
 
+impl Found {
+    /// See [`Entry::update`]. A foreground container has no record.
+    fn update<T, E: From<Failure>>(
+        &self,
+        change: impl FnOnce(&mut ContainerOptions, &mut DetachedOptions) -> Result<(), Failure>,
+        apply: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        match self {
+            Found::Detached(entry) => entry.update(change, apply),
+            Found::Followed(_) => apply(),
+        }
+    }
+}
+
 impl Host {
     fn find(&self, name: &str) -> Result<Found, Error> {
         match self.detached().get(name) {
@@ -112,7 +126,9 @@ impl Host {
         self.forget(&name);
         let entry = entry?;
         let reserved = entry.reserve()?;
-        self.register(&entry, copies).inspect_err(|_| self.detached().remove(&entry))?;
+        self.register(&entry, copies).inspect_err(|_| {
+            self.detached().remove(&entry).unwrap_or_else(|failure| log::warn!("{failure}"));
+        })?;
         drop(reserved);
         self.record_event("create", &name, Vec::new());
         Ok(entry)
@@ -120,7 +136,7 @@ impl Host {
 
     /// Starts a container that was just created, and removes it if that fails.
     pub(crate) fn start_new(self: &Arc<Self>, entry: &Arc<Entry>) -> Result<Response, Error> {
-        match entry.begin(self, false) {
+        match self.start_durably(entry) {
             Ok((pid, warnings)) => Ok(Response::Started { container: entry.name(), pid, warnings }),
             Err(failure) => {
                 // Nothing ran, so there is nothing to keep.
@@ -128,6 +144,17 @@ impl Host {
                 Err(failure.into())
             }
         }
+    }
+
+    /// Starts a container, and ends it again if its record cannot be stored: the next daemon would not find its run.
+    fn start_durably(self: &Arc<Self>, entry: &Arc<Entry>) -> Result<(u32, Vec<String>), Failure> {
+        let was_stopped = entry.phase() == Phase::Exited;
+        let began = entry.begin(self, false)?;
+        if was_stopped && let Err(failure) = entry.store() {
+            self.end_by_force(&entry.name(), entry)?;
+            return Err(failure);
+        }
+        Ok(began)
     }
 
     /// The daemon begins: it goes on with the containers of one that has died. Their programs wait.
@@ -165,6 +192,8 @@ impl Host {
             if !entry.wait_ended(entry.stir(), deadline.saturating_duration_since(Instant::now())) {
                 log::error!("container {} has not ended", entry.name());
             }
+            // The disk may have been full when it last changed.
+            entry.store().unwrap_or_else(|failure| log::error!("{failure}"));
         }
     }
 
@@ -175,7 +204,7 @@ impl Host {
         if entry.is_replicated() {
             self.unregister(entry.id())?;
         }
-        self.detached().remove(entry);
+        self.detached().remove(entry)?;
         if details.detached_options.remove_at_end {
             let state = &self.config().state;
             for volume in details.options.anonymous_volumes() {
@@ -195,10 +224,10 @@ impl Host {
 
     /// Ends and forgets a container that has another home now.
     pub(crate) fn retire(&self, entry: &Arc<Entry>) -> Result<(), Failure> {
-        entry.change(|_, detached| detached.remove_at_end = false);
+        entry.keep_at_end();
         self.end_by_force(&entry.name(), entry)?;
-        self.detached().remove(entry);
-        Ok(())
+        self.strand_log(entry);
+        self.detached().remove(entry)
     }
 
     /// Containers, by name.
@@ -241,7 +270,7 @@ impl Host {
     /// Starts one that has ended. As docker has it, any other one is started already.
     pub(crate) fn start_again(self: &Arc<Self>, name: &str) -> Result<(), Error> {
         match self.find(name)? {
-            Found::Detached(entry) => Ok(entry.begin(self, false).map(drop)?),
+            Found::Detached(entry) => Ok(self.start_durably(&entry).map(drop)?),
             Found::Followed(_) => Ok(()),
         }
     }
@@ -257,6 +286,11 @@ impl Host {
         match self.find(name)? {
             Found::Detached(entry) => {
                 let (options, _) = entry.options();
+                if !restart {
+                    entry.commit_stop().map_err(|failure| {
+                        Failure::new(format!("{failure}; free some space, or end it for now: dvs kill {name}"))
+                    })?;
+                }
                 let asked = entry.ask_to_end(restart);
                 let home = self.home(name).ok();
                 if !self.end_in_order(home.as_ref(), &options, signal, seconds, |patience| {
@@ -267,6 +301,7 @@ impl Host {
                 self.events().tell_of(Some(entry.id()), "stop", name, Vec::new());
                 if restart {
                     entry.begin(self, true)?;
+                    entry.store()?;
                     self.record_event("restart", name, Vec::new());
                 }
                 Ok(())
@@ -361,10 +396,17 @@ impl Host {
                     "container {name} is not running; start it: dvs start {name}"
                 )));
             }
-            Found::Detached(entry) if signal == libc::SIGKILL => self.end_by_force(name, &entry)?,
+            Found::Detached(entry) if signal == libc::SIGKILL => {
+                // It may be what fills the disk, so it ends in any case.
+                self.end_by_force(name, &entry)?;
+                entry.commit_stop().map_err(|failure| {
+                    Failure::new(format!("container {name} is killed, but its node's next start would start it again, because {failure}; free some space, then: dvs stop {name}"))
+                })?;
+            }
             Found::Detached(entry) => {
                 let stops = signal == entry.options().0.stop_signal.unwrap_or(libc::SIGTERM);
                 if stops {
+                    entry.commit_stop()?;
                     entry.ask_to_end(false);
                 }
                 match self.home(name) {
@@ -440,9 +482,13 @@ impl Host {
             self.check_name_is_free(to)?;
             self.publish(entry, Some(to))?;
         }
-        self.rename_home(name, to, || {
+        self.rename_home(name, to, || match &found {
+            Found::Detached(entry) => self.detached().rename(entry, to),
+            Found::Followed(_) => Ok(()),
+        })
+        .inspect_err(|_| {
             if let Found::Detached(entry) = &found {
-                self.detached().rename(entry, to);
+                self.publish(entry, None).unwrap_or_else(|failure| log::warn!("{failure}"));
             }
         })?;
         let more = vec![("oldName".to_owned(), name.to_owned())];
@@ -543,13 +589,13 @@ impl Host {
             }
             _ => {}
         }
-        let warnings = self.home(name).map_or(Ok(Vec::new()), |home| home.limit(limits))?;
-        if let Found::Detached(entry) = &found {
-            entry.change(|options, detached| {
-                limits.apply(options);
-                detached.restart = limits.restart.unwrap_or(detached.restart);
-            });
-        }
+        let apply = || self.home(name).map_or(Ok(Vec::new()), |home| home.limit(limits));
+        let change = |options: &mut ContainerOptions, detached: &mut DetachedOptions| {
+            limits.apply(options);
+            detached.restart = limits.restart.unwrap_or(detached.restart);
+            Ok(())
+        };
+        let warnings = found.update(change, apply)?;
         self.record_event("update", name, Vec::new());
         Ok(warnings)
     }
@@ -565,11 +611,12 @@ impl Host {
                     .error(format!("container {name} is not running yet; try again")));
             }
         }
-        home.map_or(Ok(()), |home| home.change_networks(self, change))?;
-        if let Found::Detached(entry) = &found {
-            entry.change(|options, _| change.apply(options));
-        }
-        Ok(())
+        let store = |options: &mut ContainerOptions, _: &mut DetachedOptions| {
+            change.apply(options);
+            Ok(())
+        };
+        Ok(found
+            .update(store, || home.map_or(Ok(()), |home| home.change_networks(self, change)))?)
     }
 }
 

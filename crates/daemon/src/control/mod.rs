@@ -1,6 +1,7 @@
 //! The daemon's end of a control connection: who may speak, what is asked, what is answered.
 
 pub(crate) mod handlers;
+mod output;
 pub(crate) mod pending;
 pub(crate) mod subscriptions;
 

@@ -1,36 +1,32 @@
 //! Answers to what is asked about containers: at once, or as a stream for as long as the connection
 //! is there.
 
-use super::Answers;
-use crate::detached::attach::FollowedRun;
-use crate::detached::{Entry, Phase, Start};
+use super::{Answers, output};
+use crate::detached::{Phase, Start};
 use crate::replication::Copies;
 use crate::state::Host;
-use dvs_api::manage::{Event, ManageRequest, ManageResponse, OutputPiece};
+use dvs_api::Error;
+use dvs_api::manage::{Event, ManageRequest, ManageResponse};
 use dvs_api::protocol::{Ended, EndedHow, Failure, Response};
 use dvs_api::wire::WireError;
-use dvs_api::{Error, ErrorKind};
 use dvs_runtime::handle::Program;
-use dvs_store::logs::{Output, Place};
-use std::os::fd::AsFd;
+use dvs_store::logs::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How often a stream that has nothing to tell looks whether somebody still listens.
-const LOOK: Duration = Duration::from_millis(500);
-/// Most bytes of output in one message.
-const MAX_BATCH: usize = 512 << 10;
+pub(super) const LOOK: Duration = Duration::from_millis(500);
 
 /// What a connection looks at: a stream of answers, which ends with the connection. Signals of the
 /// connection go to the program that is looked at.
-struct Watch {
+pub(super) struct Watch {
     gone: AtomicBool,
     program: Option<Arc<dyn Program>>,
 }
 
 impl Watch {
-    fn is_gone(&self) -> bool {
+    pub(super) fn is_gone(&self) -> bool {
         self.gone.load(Ordering::SeqCst)
     }
 }
@@ -195,15 +191,15 @@ pub(crate) fn manage(
             }
             Err(error) => answer(Err(error)),
         },
-        ManageRequest::Output { name, follow, since, tail } => match host.detached_output(&name) {
-            Ok(entry) => stream(answers, None, move |watch, answers| {
-                tell_output(&entry, watch, answers, follow, since, tail)
-            }),
-            Err(error) => answer(Err(error)),
-        },
-        ManageRequest::Attach { name, since } => attach(host, &name, since, answers),
+        ManageRequest::Output { name, follow, since, tail } => {
+            output::logs(host, &name, Range { since, tail }, follow, answers)
+        }
+        ManageRequest::EndedReplicas(service) => {
+            answer(Ok(told(ManageResponse::Replicas(host.ended_replicas(&service)))))
+        }
+        ManageRequest::Attach { name, since } => output::attach(host, &name, since, answers),
         ManageRequest::AttachRun { name, since, is_resumed, with_input } => {
-            attach_run(host, &name, (since, is_resumed, with_input), answers)
+            output::attach_run(host, &name, (since, is_resumed, with_input), answers)
         }
         ManageRequest::Events { since, follow } => {
             let host = Arc::clone(host);
@@ -215,7 +211,7 @@ pub(crate) fn manage(
 }
 
 /// Runs a stream on a thread of its own.
-fn stream(
+pub(super) fn stream(
     answers: &Answers,
     program: Option<Arc<dyn Program>>,
     body: impl FnOnce(&Watch, &Answers) -> Result<(), WireError> + Send + 'static,
@@ -234,148 +230,6 @@ fn stream(
             answers.send(&Response::Failed(failure), &[]).map(|()| None)
         }
     }
-}
-
-fn tell_output(
-    entry: &Arc<Entry>,
-    watch: &Watch,
-    answers: &Answers,
-    follow: bool,
-    since: Option<i64>,
-    tail: Option<u64>,
-) -> Result<(), WireError> {
-    let _following = entry.count_follower();
-    let (pieces, mut place) = entry.output().all(since, tail);
-    send_pieces(answers, pieces)?;
-    while follow && !watch.is_gone() {
-        // Looked at before the output is: what came before the end is told.
-        let end = entry.output_end();
-        let told = tell_more(entry.output(), &mut place, answers, end.is_some())?;
-        if let Some(end) = end.filter(|_| !told) {
-            return answers.send(&end.map_or_else(Response::Failed, |()| Response::Done), &[]);
-        }
-    }
-    answers.send(&Response::Done, &[])
-}
-
-/// Sends what came meanwhile; whether there was something.
-fn tell_more(
-    output: &Output,
-    place: &mut Place,
-    answers: &Answers,
-    over: bool,
-) -> Result<bool, WireError> {
-    let pieces = output.read(place, if over { Duration::ZERO } else { LOOK });
-    let some = !pieces.is_empty();
-    send_pieces(answers, pieces)?;
-    Ok(some)
-}
-
-fn send_pieces(answers: &Answers, pieces: Vec<OutputPiece>) -> Result<(), WireError> {
-    let mut batch = Vec::new();
-    let mut size = 0;
-    for piece in pieces {
-        size += piece.bytes.len() + 32;
-        batch.push(piece);
-        if size >= MAX_BATCH {
-            let full = std::mem::take(&mut batch);
-            answers.send(&Response::Manage(ManageResponse::Output(full)), &[])?;
-            size = 0;
-        }
-    }
-    if batch.is_empty() {
-        return Ok(());
-    }
-    answers.send(&Response::Manage(ManageResponse::Output(batch)), &[])
-}
-
-fn attach(
-    host: &Arc<Host>,
-    name: &str,
-    since: Option<i64>,
-    answers: &Answers,
-) -> Result<Option<Arc<dyn Program>>, WireError> {
-    let looked = host.detached_output(name).and_then(|entry| match entry.program() {
-        // It may have ended while there was no daemon.
-        program if program.is_some() || since.is_some() => Ok((entry, program)),
-        _ => Err(ErrorKind::Conflict
-            .error(format!("container {name} is not running; start it: dvs start {name}"))),
-    });
-    let (entry, program) = match looked {
-        Ok(found) => found,
-        Err(error) => return answers.reply(Err(error)).map(|()| None),
-    };
-    let (input, terminal) = entry.input();
-    let (mut place, last) = entry.output().end();
-    let life = entry.life();
-    let descriptors: Vec<_> = input.iter().map(AsFd::as_fd).collect();
-    answers.send(&Response::Manage(ManageResponse::Attached { terminal, last }), &descriptors)?;
-    stream(answers, program, move |watch, answers| {
-        let _following = entry.count_follower();
-        if since.is_some() {
-            let (pieces, end) = entry.output().all(since, None);
-            send_pieces(answers, pieces)?;
-            place = end;
-        }
-        while !watch.is_gone() {
-            // Looked at before the output is: what came before the end is told.
-            let exit = entry.wait_exit(life, Duration::ZERO);
-            let told = tell_more(entry.output(), &mut place, answers, exit.is_some())?;
-            if let Some(exit) = exit.filter(|_| !told) {
-                let exit = exit.map(|code| Response::Manage(ManageResponse::Exit(code)));
-                return answers.send(&exit.unwrap_or_else(Response::Failed), &[]);
-            }
-        }
-        Ok(())
-    })
-}
-
-fn attach_run(
-    host: &Arc<Host>,
-    name: &str,
-    (since, is_resumed, with_input): (Option<i64>, bool, bool),
-    answers: &Answers,
-) -> Result<Option<Arc<dyn Program>>, WireError> {
-    let entry = match host.detached_output(name) {
-        Ok(entry) => entry,
-        Err(error) => return answers.reply(Err(error)).map(|()| None),
-    };
-    let (end, last) = entry.output().end();
-    let (past, place) = since.map_or((Vec::new(), end), |_| entry.output().all(since, None));
-    let (run, is_pending) = FollowedRun::of(&entry);
-    if is_resumed && is_pending {
-        // The run has ended meanwhile.
-        return attach(host, name, since, answers);
-    }
-    let mut reader = entry.output().reader(place, is_pending || is_resumed);
-    answers.send(&Response::Done, &[])?;
-    stream(answers, None, move |watch, answers| {
-        while !run.await_start(LOOK) {
-            if watch.is_gone() {
-                return Ok(());
-            }
-        }
-        let (terminal, input) = (entry.input().1, with_input.then(|| run.input()).flatten());
-        let attached = Response::Manage(ManageResponse::Attached { terminal, last });
-        answers.send(&attached, input.as_ref().map(AsFd::as_fd).as_slice())?;
-        drop(input);
-        send_pieces(answers, past)?;
-        while !watch.is_gone() {
-            // The exit is read first, so that all output before it is sent.
-            let exit = run.exit();
-            let Some(pieces) = reader.read(if exit.is_some() { Duration::ZERO } else { LOOK })
-            else {
-                let why = "output was dropped, because this client read too slowly";
-                return answers.send(&Response::Failed(Failure::new(why)), &[]);
-            };
-            if let Some(exit) = exit.filter(|_| pieces.is_empty()) {
-                let exit = exit.map(|code| Response::Manage(ManageResponse::Exit(code)));
-                return answers.send(&exit.unwrap_or_else(Response::Failed), &[]);
-            }
-            send_pieces(answers, pieces)?;
-        }
-        Ok(())
-    })
 }
 
 fn tell_events(

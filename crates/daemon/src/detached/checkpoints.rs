@@ -29,6 +29,9 @@ impl Host {
             ))
         })?;
         // The restart policy must not start it again when the checkpoint ends it.
+        if !leave_running {
+            entry.commit_stop()?;
+        }
         let asked = (!leave_running).then(|| entry.ask_to_end(false));
         if let Err(error) = home.checkpoint(name, leave_running) {
             asked.inspect(|_| entry.cancel_end());

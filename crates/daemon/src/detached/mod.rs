@@ -18,15 +18,17 @@ mod restart;
 mod snapshot;
 mod supervise;
 
+use dvs_api::error::reason;
 use dvs_api::manage::{
     ContainerDetails, ContainerState, DetachedOptions, FilesReport, Health, RestartPolicy,
 };
 use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions};
+use dvs_api::settings::Settings;
 use dvs_fs::tree::host::HostTree;
 use dvs_runtime::handle::Program;
 use dvs_store::config::DaemonConfig;
 use dvs_store::folders::{fresh_number, private_folder, remove_tree};
-use dvs_store::logs::Output;
+use dvs_store::logs::{self, Budget, Output};
 use dvs_store::record::{self, Exit, Record};
 use dvs_sys::clock;
 use restart::Restarts;
@@ -76,6 +78,8 @@ pub(crate) struct Entry {
     output: Arc<Output>,
     state: Mutex<State>,
     changed: Condvar,
+    /// Held during [`Entry::update`].
+    updating: Mutex<()>,
 }
 
 struct State {
@@ -249,12 +253,58 @@ impl Entry {
         Mark(state.begun)
     }
 
+    /// Records what has happened already, and cannot be refused.
     fn save(&self, state: &State) {
         if state.phase != Phase::Removed
             && let Err(failure) = state.record.save(&self.folder)
         {
             log::error!("{failure}");
         }
+    }
+
+    /// Changes the record on the disk and in memory, or in neither.
+    fn commit(
+        &self,
+        state: &mut State,
+        change: impl FnOnce(&mut Record) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut record = state.record.clone();
+        change(&mut record)?;
+        if state.phase != Phase::Removed {
+            record.save(&self.folder)?;
+        }
+        state.record = record;
+        Ok(())
+    }
+
+    /// Makes sure that the disk has the current record.
+    ///
+    /// # Errors
+    /// The disk refuses it.
+    pub(crate) fn store(&self) -> Result<(), Failure> {
+        self.commit(&mut self.lock(), |_| Ok(()))
+    }
+
+    /// Whether the next daemon would start it, unless the record says that a user has stopped it.
+    fn depends_on_stop(&self, record: &Record) -> bool {
+        let policy = record.detached.restart;
+        policy == RestartPolicy::UnlessStopped
+            || self.is_replicated() && policy != RestartPolicy::No
+    }
+
+    /// Records that a user stops it, if the next daemon must know that.
+    ///
+    /// # Errors
+    /// The disk refuses the record.
+    pub(crate) fn commit_stop(&self) -> Result<(), Failure> {
+        let mut state = self.lock();
+        if !self.depends_on_stop(&state.record) {
+            return Ok(());
+        }
+        self.commit(&mut state, |record| {
+            record.stopped = true;
+            Ok(())
+        })
     }
 
     /// The signal and time that its end takes.
@@ -264,11 +314,35 @@ impl Entry {
     }
 
     /// Changes what the next start is made with.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut ContainerOptions, &mut DetachedOptions)) {
-        let mut state = self.lock();
-        let record = &mut state.record;
-        change(&mut record.options, &mut record.detached);
-        self.save(&state);
+    ///
+    /// # Errors
+    /// That of `change`, or the disk refuses the record. Nothing has changed then.
+    pub(crate) fn change(
+        &self,
+        change: impl FnOnce(&mut ContainerOptions, &mut DetachedOptions) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.commit(&mut self.lock(), |record| change(&mut record.options, &mut record.detached))
+    }
+
+    /// Stores a change, and then applies it to the running container. It is taken back if that fails.
+    ///
+    /// # Errors
+    /// That of [`Entry::change`] or of `apply`.
+    pub(crate) fn update<T, E: From<Failure>>(
+        &self,
+        change: impl FnOnce(&mut ContainerOptions, &mut DetachedOptions) -> Result<(), Failure>,
+        apply: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        let _one_at_a_time = dvs_api::sync::lock(&self.updating);
+        let before = self.options();
+        self.change(change)?;
+        apply().inspect_err(|_| {
+            let mut state = self.lock();
+            (state.record.options, state.record.detached) = before;
+            // It may have been renamed meanwhile.
+            state.record.options.name = Some(state.record.name.clone());
+            self.save(&state);
+        })
     }
 
     /// For lists. `frozen`: it is paused.
@@ -302,6 +376,7 @@ impl Entry {
 pub(crate) struct Registry {
     folder: PathBuf,
     state: PathBuf,
+    log_budget: Arc<Budget>,
     entries: Mutex<BTreeMap<String, Arc<Entry>>>,
 }
 
@@ -309,20 +384,32 @@ impl Registry {
     /// Reads what is kept of a node's containers. A node that lives for one command has none.
     pub(crate) fn load(config: &DaemonConfig) -> Registry {
         let folder = record::folder_of_node(&config.state, &config.name);
-        let mut entries = BTreeMap::new();
+        let (state, log_budget) = (config.state.clone(), Budget::new(&config.state));
+        let registry = Registry { folder, state, log_budget, entries: Mutex::default() };
         if config.session.is_none() {
-            let found = std::fs::read_dir(&folder).into_iter().flatten().flatten();
+            let found = std::fs::read_dir(&registry.folder).into_iter().flatten().flatten();
             for path in found.map(|entry| entry.path()).take(MAX_DETACHED) {
-                match load(&config.state, &path) {
+                match registry.load_entry(&path) {
                     Ok(entry) => {
-                        entries.insert(entry.name(), Arc::new(entry));
+                        registry.lock().insert(entry.name(), Arc::new(entry));
                     }
                     // Left for somebody to look at.
                     Err(error) => log::error!("{}: {error}", path.display()),
                 }
             }
         }
-        Registry { folder, state: config.state.clone(), entries: Mutex::new(entries) }
+        registry
+    }
+
+    fn load_entry(&self, folder: &Path) -> Result<Entry, String> {
+        let record = Record::load(folder)?;
+        let output = self.open_log(folder, &record).map_err(|error| reason(&error))?;
+        Ok(Entry::new(&self.state, folder.to_owned(), record, output))
+    }
+
+    fn open_log(&self, folder: &Path, record: &Record) -> std::io::Result<Arc<Output>> {
+        let limit = Settings::of(&record.options).ok().and_then(|it| it.log_limit);
+        Output::open(folder, limit.unwrap_or(logs::DEFAULT_LIMIT), Arc::clone(&self.log_budget))
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Entry>>> {
@@ -374,9 +461,8 @@ impl Registry {
             ending: None,
         };
         let made = record.save(&folder).and_then(|()| {
-            Output::open(&folder).map_err(|error| {
-                Failure::new(format!("{}: {}", folder.display(), dvs_api::error::reason(&error)))
-            })
+            self.open_log(&folder, &record)
+                .map_err(|error| Failure::new(format!("{}: {}", folder.display(), reason(&error))))
         });
         match made {
             Ok(output) => {
@@ -392,18 +478,30 @@ impl Registry {
     }
 
     /// Forgets one that has ended, with its files.
-    pub(crate) fn remove(&self, entry: &Arc<Entry>) {
+    ///
+    /// # Errors
+    /// Its record cannot be removed, so it would return with the next daemon.
+    pub(crate) fn remove(&self, entry: &Arc<Entry>) -> Result<(), Failure> {
         let mut entries = self.lock();
         let mut state = entry.lock();
         if state.phase == Phase::Removed {
-            return;
+            return Ok(());
         }
+        dvs_store::durable::remove(&entry.folder, "record").map_err(|error| {
+            let (name, folder) = (&state.record.name, entry.folder.display());
+            Failure::new(format!(
+                "container {name} cannot be removed from {folder}: {}",
+                reason(&error)
+            ))
+        })?;
+        entry.output.retain_for_readers();
         state.phase = Phase::Removed;
         entries.remove(&state.record.name);
         drop(state);
         self.remove_folder(&entry.folder);
         entry.changed.notify_all();
         entry.output.wake();
+        Ok(())
     }
 
     fn remove_folder(&self, folder: &Path) {
@@ -417,28 +515,27 @@ impl Registry {
     }
 
     /// Gives one another name, which is free.
-    pub(crate) fn rename(&self, entry: &Arc<Entry>, to: &str) {
+    ///
+    /// # Errors
+    /// The name cannot be stored. The container keeps its old one.
+    pub(crate) fn rename(&self, entry: &Arc<Entry>, to: &str) -> Result<(), Failure> {
         let mut entries = self.lock();
         let mut state = entry.lock();
-        let old = std::mem::replace(&mut state.record.name, to.to_owned());
-        state.record.options.name = Some(to.to_owned());
-        entry.save(&state);
+        let old = state.record.name.clone();
+        entry.commit(&mut state, |record| {
+            (record.name, record.options.name) = (to.to_owned(), Some(to.to_owned()));
+            Ok(())
+        })?;
         if let Some(found) = entries.remove(&old) {
             entries.insert(to.to_owned(), found);
         }
+        Ok(())
     }
-}
-
-fn load(state: &Path, folder: &Path) -> Result<Entry, String> {
-    let record = Record::load(folder)?;
-    let output = Output::open(folder).map_err(|error| dvs_api::error::reason(&error))?;
-    Ok(Entry::new(state, folder.to_owned(), record, output))
 }
 
 impl Entry {
     fn new(state: &Path, folder: PathBuf, record: Record, output: Arc<Output>) -> Entry {
-        let has_copies =
-            dvs_api::settings::Settings::of(&record.options).is_ok_and(|it| it.copies.is_some());
+        let has_copies = Settings::of(&record.options).is_ok_and(|it| it.copies.is_some());
         Entry {
             replicated_files: record::id_of(&folder)
                 .filter(|_| has_copies)
@@ -472,6 +569,7 @@ impl Entry {
                 start_time: None,
             }),
             changed: Condvar::new(),
+            updating: Mutex::default(),
         }
     }
 

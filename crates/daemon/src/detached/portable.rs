@@ -6,42 +6,11 @@ use dvs_api::settings::Settings;
 use dvs_fs::TreeConfig;
 use dvs_image::pull::Pull;
 use dvs_runtime::fs::server::Files;
+use dvs_store::portable::Portable;
+pub use dvs_store::portable::{export, peek, volumes_folder};
 use dvs_store::record::Record;
 use dvs_store::volumes;
-use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
-
-/// The consensus log stores this, so only append variants.
-#[derive(Serialize, Deserialize)]
-enum Portable {
-    Version1 { volumes: PathBuf, is_root: bool, record: Text },
-}
-
-/// Encodes a record of the host with this state folder, for [`dvs_api::service::Template`] and for other hosts.
-pub fn export(state: &std::path::Path, record: &Record) -> Result<Text, Failure> {
-    let portable = Portable::Version1 {
-        volumes: volumes::folder(state, ""),
-        is_root: dvs_store::folders::own_uid() == 0,
-        record: Text(record.encode()?),
-    };
-    postcard::to_stdvec(&portable)
-        .map(Text)
-        .map_err(|error| Failure::new(format!("the record of container {}: {error}", record.name)))
-}
-
-/// The record as it was exported, with the paths of that host.
-pub fn peek(bytes: &Text) -> Result<Record, Failure> {
-    let decoded = postcard::from_bytes(&bytes.0).map_err(|error| error.to_string());
-    decoded.and_then(|Portable::Version1 { record, .. }| Record::decode(&record.0)).map_err(|why| {
-        Failure::new(format!("the container's record cannot be read ({why}); upgrade dvs"))
-    })
-}
-
-/// The folder of volumes in the paths that [`peek`] returns.
-#[must_use]
-pub fn volumes_folder(bytes: &Text) -> Option<PathBuf> {
-    postcard::from_bytes(&bytes.0).ok().map(|Portable::Version1 { volumes, .. }| volumes)
-}
 
 /// The record with this host's paths. Fetches the image from another host if this one lacks it.
 pub(crate) fn import(host: &std::sync::Arc<Host>, bytes: &Text) -> Result<Record, Failure> {

@@ -7,7 +7,7 @@
 
 use dvs_journal::store::Key;
 use dvs_runtime::takeover::{Lasting, OUTPUT};
-use dvs_store::logs::{Mark, Output};
+use dvs_store::logs::Output;
 use dvs_sys::descriptor::{self, Poll};
 use dvs_sys::{clock, hostfile, pipe};
 use std::fs::File;
@@ -80,7 +80,7 @@ impl Source {
 }
 
 /// How far the output of each stream was kept, and where that is.
-type Progress = ([u64; 3], Mark);
+type Progress = ([u64; 3], i64);
 
 /// The streams of a container whose daemon has died, by their numbers; its output is put back to where
 /// both agree.
@@ -90,7 +90,7 @@ pub(crate) fn find(
     lasting: &Lasting,
 ) -> Vec<Source> {
     let progress = lasting.journal.take::<Progress>(OUTPUT).pop().map(|(_, progress)| progress);
-    let (done, mark) = progress.unwrap_or_default();
+    let (done, mark) = progress.unwrap_or(([0; 3], output.end()));
     if let Err(error) = output.go_back(mark) {
         log::error!("output: {error}");
     }
@@ -136,7 +136,7 @@ impl Pump<'_> {
         for source in sources {
             self.note(source.stream, source.spool.as_ref().map_or(0, |spool| spool.done));
         }
-        self.commit(self.output.mark());
+        self.commit(self.output.mark(clock::real()));
     }
 
     fn run(&mut self, mut sources: Vec<Source>) {
@@ -152,7 +152,7 @@ impl Pump<'_> {
                 log::error!("waiting for output: {error}");
                 return;
             }
-            self.output.await_readers();
+            self.output.await_followers();
             let ready: Vec<bool> = waits.iter().map(|wait| wait.ready != 0).collect();
             let mut index = 0;
             sources.retain_mut(|source| {
@@ -231,7 +231,7 @@ impl Pump<'_> {
         }
     }
 
-    fn commit(&self, mark: Mark) {
+    fn commit(&self, mark: i64) {
         if let Some(lasting) = self.lasting {
             lasting.journal.put(Key::new(OUTPUT, 0), &(self.done, mark));
         }
@@ -241,11 +241,19 @@ impl Pump<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dvs_store::logs::{Batch, Budget, DEFAULT_LIMIT, Range};
     use std::io::Write;
     use std::time::Duration;
 
+    fn open(folder: &std::path::Path) -> Arc<Output> {
+        Output::open(folder, DEFAULT_LIMIT, Budget::new(folder)).unwrap()
+    }
+
     fn text(output: &Output, stream: u8) -> String {
-        let pieces = output.all(None, None).0;
+        let (mut reader, mut pieces) = (output.reader(Range::default(), 0).unwrap(), Vec::new());
+        while let Some(Batch::Pieces(more)) = reader.read(output.end()).unwrap() {
+            pieces.extend(more);
+        }
         let ours = pieces.into_iter().filter(|piece| piece.stream == stream);
         ours.map(|piece| String::from_utf8_lossy(&piece.bytes).into_owned()).collect()
     }
@@ -255,7 +263,7 @@ mod tests {
         for lasts in [false, true] {
             let lasting = lasts.then(|| Arc::new(Lasting::new().unwrap()));
             let folder = tempfile::tempdir().unwrap();
-            let output = Output::open(folder.path()).unwrap();
+            let output = open(folder.path());
             let (out, mut to_out) = std::io::pipe().unwrap();
             let (err, mut to_err) = std::io::pipe().unwrap();
             let source = |stream, from: OwnedFd| match &lasting {
@@ -286,7 +294,7 @@ mod tests {
         drop(lasting);
         for life in 0..12 {
             let lasting = Lasting::over(dvs_journal::Journal::open(journal).unwrap());
-            let output = Output::open(folder.path()).unwrap();
+            let output = open(folder.path());
             let mut sources = find(again(), &output, &lasting);
             let line = format!("line {life}\n");
             to.write_all(line.as_bytes()).unwrap();
@@ -295,7 +303,7 @@ mod tests {
             let mut pump = Pump { output: &output, lasting: Some(&lasting), done: [0; 3] };
             let source = &mut sources[0];
             pump.note(1, source.spool.as_ref().unwrap().done);
-            pump.commit(output.mark());
+            pump.commit(output.mark(0));
             if life % 4 > 0 {
                 let spool = source.spool.as_ref().unwrap();
                 pipe::splice(&source.from, &spool.file, CHUNK).unwrap();
@@ -309,7 +317,7 @@ mod tests {
             journal = lasting.journal.as_fd().try_clone_to_owned().unwrap();
         }
         let lasting = Lasting::over(dvs_journal::Journal::open(journal).unwrap());
-        let output = Output::open(folder.path()).unwrap();
+        let output = open(folder.path());
         let sources = find(again(), &output, &lasting);
         drop(to);
         let end = start(sources, Arc::clone(&output), Some(Arc::new(lasting))).unwrap();

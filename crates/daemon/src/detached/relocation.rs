@@ -68,7 +68,7 @@ impl Registry {
         let stored =
             place().map_err(|error| failed(reason(&error))).and_then(|()| record.save(&folder));
         let entry = stored
-            .and_then(|()| super::load(&self.state, &folder).map_err(failed))
+            .and_then(|()| self.load_entry(&folder).map_err(failed))
             .inspect_err(|_| self.remove_folder(&folder))?;
         Ok(Arc::clone(entries.entry(record.name.clone()).or_insert(Arc::new(entry))))
     }
@@ -113,6 +113,11 @@ impl Entry {
 
     pub(crate) fn is_replicated(&self) -> bool {
         self.replicated_files.is_some()
+    }
+
+    /// Turns `--rm` off for a container that is about to be forgotten here, and lives on elsewhere.
+    pub(crate) fn keep_at_end(&self) {
+        self.lock().record.detached.remove_at_end = false;
     }
 
     /// Whether its node is stopping. The next home must take that for a loss, not for the program's own end.
@@ -244,13 +249,6 @@ impl Entry {
         let has_ended = matches!(state.phase, Phase::Exited | Phase::Removed)
             && !state.is_in_transit(state.life);
         has_ended.then(|| state.redirection(state.life).map_or(Ok(()), Err))
-    }
-
-    /// Links the files of its output into a folder.
-    pub(crate) fn link_output(&self, folder: &Path) -> std::io::Result<()> {
-        let mut files =
-            ["output", "output.1"].into_iter().filter(|name| self.folder.join(name).exists());
-        files.try_for_each(|name| std::fs::hard_link(self.folder.join(name), folder.join(name)))
     }
 
     /// The node that an unfinished move may have given it to.

@@ -14,6 +14,7 @@ use dvs_api::manage::{DetachedOptions, Health, RestartPolicy};
 use dvs_api::protocol::{ContainerOptions, ProgramOptions};
 use dvs_api::{Error, ErrorKind, Failure};
 use dvs_net::publish::Reserved;
+use dvs_store::logs::{Batch, Range};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ const PROBATION: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_millis(20);
 /// How many lines of a failed successor's output the error quotes.
 const QUOTED_LINES: u64 = 3;
+const QUOTED_BYTES: usize = 4096;
 
 /// While it lives, a container takes part in a replacement.
 struct Participant(Arc<Entry>);
@@ -104,10 +106,16 @@ impl Entry {
     }
 
     fn last_output(&self) -> String {
-        let pieces = self.output.all(None, Some(QUOTED_LINES)).0;
-        let text =
-            String::from_utf8_lossy(&Vec::from_iter(pieces.into_iter().flat_map(|it| it.bytes)))
-                .into_owned();
+        let (end, mut bytes) = (self.output.end(), Vec::new());
+        let mut reader = self.output.reader(Range { since: None, tail: Some(QUOTED_LINES) }, end);
+        while bytes.len() < QUOTED_BYTES
+            && let Some(Ok(Some(batch))) = reader.as_mut().ok().map(|it| it.read(end))
+        {
+            if let Batch::Pieces(pieces) = batch {
+                bytes.extend(pieces.into_iter().flat_map(|it| it.bytes));
+            }
+        }
+        let text = String::from_utf8_lossy(&bytes);
         let text = Vec::from_iter(text.lines().map(str::trim)).join(" | ");
         if text.is_empty() { text } else { format!(" (its last output: {text:.400})") }
     }
@@ -143,7 +151,8 @@ impl Host {
             Ok(warnings) => {
                 new.change(|options, _| {
                     (options.hostname, options.aliases) = (original.hostname, original.aliases);
-                });
+                    Ok(())
+                })?;
                 self.promote(&new, &successor).map(|()| warnings)
             }
             Err(failure) => {
@@ -237,6 +246,9 @@ impl Host {
             new.confirm(&successor.name)?;
         }
         if old.phase() != Phase::Removed {
+            if let Err(error) = new.output.inherit(&old.output) {
+                log::warn!("container {name} loses its earlier output: {error}");
+            }
             self.remove(&name, true)?;
         }
         Ok(warnings)
@@ -247,7 +259,10 @@ impl Host {
         if new.name() != successor.name {
             self.rename(&new.name(), &successor.name)?;
         }
-        new.change(|options, _| options.labels.retain(|(name, _)| name != Successor::LABEL));
+        new.change(|options, _| {
+            options.labels.retain(|(name, _)| name != Successor::LABEL);
+            Ok(())
+        })?;
         Ok(self.publish(new, None)?)
     }
 

@@ -129,6 +129,7 @@ impl Arrival<'_> {
                 fs::rename(from.join(name), to.join(name))?;
             }
         }
+        dvs_store::logs::move_segments(&self.workspace.path(&Part::Log), bundle)?;
         let all = volumes::folder(&self.host.config().state, "");
         for name in record.options.anonymous_volumes() {
             let arrived = self.workspace.path(&Part::Volume(name.clone()));

@@ -10,6 +10,7 @@ use dvs_api::replication::{Moved, ReplicationRequest};
 use dvs_api::settings::Settings;
 use dvs_api::wire;
 use dvs_api::{Error, ErrorKind};
+use dvs_store::folders::private_folder;
 use dvs_store::{checkpoints, volumes};
 use std::io::Write;
 use std::os::unix::net::UnixStream;
@@ -170,7 +171,7 @@ impl Host {
     fn forget_moved(&self, entry: &Arc<Entry>, to: &str) {
         let (state, anonymous) = (&self.config().state, entry.options().0.anonymous_volumes());
         entry.set_moved_to(to);
-        self.detached().remove(entry);
+        self.detached().remove(entry).unwrap_or_else(|failure| log::warn!("{failure}"));
         for name in anonymous
             .iter()
             .filter(|it| self.sibling(to).is_none() && volumes::folder(state, it).exists())
@@ -293,9 +294,19 @@ impl Departure<'_> {
                 self.host.invite(id, self.node)?;
             }
             self.host.invite(self.entry.id(), self.node)?;
+            let log = self.workspace.path(&Part::Log);
+            private_folder(&log)?;
+            self.link_log(&log, false)?;
+            self.folders.push((Part::Log, log));
             self.send_folders()?;
+            self.folders.pop();
         }
         Ok(operations)
+    }
+
+    fn link_log(&self, to: &Path, is_last: bool) -> Result<(), Failure> {
+        let linked = self.entry.output().link(to, &self.workspace.path(&Part::Log), is_last);
+        linked.map_err(|error| Failure::new(format!("its output: {}", reason(&error))))
     }
 
     fn send_folders(&mut self) -> Result<(), Failure> {
@@ -327,9 +338,7 @@ impl Departure<'_> {
             .reserve()?
             .ok_or_else(|| Failure::new("another command has started or removed it"))?;
         let bundle = self.workspace.path(&Part::Bundle);
-        self.entry
-            .link_output(&bundle)
-            .map_err(|error| Failure::new(format!("its output: {}", reason(&error))))?;
+        self.link_log(&bundle, true)?;
         if self.ignores_cpu && checkpoints::describe(&bundle, checkpoints::MOVING).is_ok() {
             checkpoints::ignore_cpu(&bundle, checkpoints::MOVING)?;
         }

@@ -19,8 +19,10 @@ enum Part {
     Layer,
     /// An anonymous volume that is not replicated.
     Volume(String),
-    /// The output and the process images.
+    /// The rest of the log, and the process images.
     Bundle,
+    /// The segments of the log that were complete before the freeze.
+    Log,
 }
 
 /// What the source sends after its request. Only append variants.
@@ -56,6 +58,7 @@ impl Workspace {
             Part::Layer => self.0.join("files/root"),
             Part::Volume(name) => self.0.join("volumes").join(name),
             Part::Bundle => self.0.join("bundle"),
+            Part::Log => self.0.join("log"),
         }
     }
 }

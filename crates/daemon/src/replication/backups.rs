@@ -63,8 +63,9 @@ impl Host {
     /// Deletes this host's copy if it is removed or replaced, and withdraws one that is unusable.
     pub(super) fn discard_copy(self: &Arc<Self>, placement: &Placement) -> Result<(), Failure> {
         let (mut copy, catalog) = (self.open_copy(placement)?, self.fresh_catalog()?);
-        let is_counted =
-            catalog.get(placement.id).is_ok_and(|it| it.in_sync.contains(&self.node()));
+        let is_counted = catalog.get(placement.id).is_ok_and(|it| {
+            it.in_sync.contains(&self.node()) && !self.has_failed_copy(&catalog, it)
+        });
         if is_counted && copy.description().is_complete {
             return Ok(());
         }
@@ -75,6 +76,7 @@ impl Host {
         } else if !stays {
             self.note_dispute(placement, &mut copy)?;
             copy.discard().map_err(disk_error(placement))?;
+            dvs_replica::write_errors::clear(&copy.folder);
         }
         let Placement { epoch, .. } = self.place(placement.id, Update::Release)?;
         if stays {

@@ -159,7 +159,7 @@ impl Host {
         if let Some(entry) = &own {
             let placement = self.own_placement(entry.id())?;
             if !placement.in_sync.contains(&self.node()) {
-                return Err(self.replication.catalog().unavailable(&placement));
+                return Err(self.unavailable(&placement));
             }
             self.recover(&placement)?;
             let _locked = self.open_copy(&placement)?;

@@ -155,6 +155,9 @@ impl Host {
             || {},
         );
         let verified = opened.map(|session| session.await_verified(SCRUB_TIMEOUT));
+        if self.is_in_conflict(placement.id) {
+            return Err(self.unavailable(placement));
+        }
         if self.open_copy(placement)?.description().is_complete {
             return verified;
         }
@@ -195,6 +198,9 @@ impl Host {
                 "the copy of {orphan} on node {} is out of date; see: dvs copies ls",
                 self.config().name
             )));
+        }
+        if force && self.is_in_conflict(orphan.id) {
+            dvs_replica::conflict::choose(&copy).map_err(disk_error(orphan))?;
         }
         let Placement { epoch, .. } =
             self.place(orphan.id, Update::Claim { epoch: orphan.epoch, force })?;
@@ -305,7 +311,7 @@ impl Host {
                 }
                 _ if placement.in_sync.contains(&self.node()) => self.claim(placement, false),
                 _ if catalog.available(placement) == 0 => {
-                    return Err(catalog.unavailable(placement));
+                    return Err(self.unavailable(placement));
                 }
                 _ => Err(Failure::new(format!(
                     "no host has taken {placement} over; see: dvs copies ls"

@@ -7,6 +7,7 @@ mod catalog;
 mod containers;
 mod disk;
 mod homes;
+mod logs;
 mod reconcile;
 pub(crate) mod requests;
 mod retiring;
@@ -56,6 +57,8 @@ pub(crate) struct Replication {
     storing: Mutex<()>,
     /// A thread waits for `storing`, and will write the newest catalog.
     is_store_queued: AtomicBool,
+    /// A thread sends the logs of containers that have left this host.
+    is_returning_logs: AtomicBool,
     slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
     /// By id, with the catalog's revision when they were read.
     safeguards: Mutex<(u64, BTreeMap<u64, Safeguards>)>,

@@ -41,7 +41,7 @@ pub(super) fn run(host: &Arc<Host>) {
         let catalog = host.replication.catalog();
         orphaned_since.retain(|id, _| catalog.get(*id).is_ok_and(|it| it.is_orphaned));
         started.retain(|_, (_, time): &mut (Task, Instant)| time.elapsed() < INTERVAL);
-        let mut interval = IDLE_INTERVAL;
+        let mut interval = if host.return_logs() { INTERVAL } else { IDLE_INTERVAL };
         for placement in catalog.placements.values().filter(|it| {
             it.holders.contains(&host.node())
                 || it.home == host.node()
@@ -126,6 +126,7 @@ fn choose(host: &Host, catalog: &Catalog, placement: &Placement) -> Option<Task>
         }
         _ if !placement.holders.contains(&host.node()) => return None,
         _ if placement.is_removed
+            || host.has_failed_copy(catalog, placement)
             || is_replaced && slot.is_unused()
             || is_in_sync && is_missing() =>
         {

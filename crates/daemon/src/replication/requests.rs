@@ -37,6 +37,7 @@ pub(crate) fn serve(
         ReplicationRequest::ReceivePeriodic(offer) => {
             crate::periodic::receiving::serve(host, &offer, stream, answers)
         }
+        ReplicationRequest::ReturnLog(id) => super::logs::receive(host, id, stream, answers),
         other => answers.reply(answer(host, other)),
     }
 }
@@ -88,7 +89,11 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
             )
         }
         Request::Update(id, update) => Response::replication(&host.place(id, update)?),
-        Request::Lease => Response::replication(&host.lease()),
+        Request::Lease => {
+            // A fence has a connection of its own, and kills its container if the answers are late.
+            thread_local!(static URGENT: () = dvs_sys::process::raise_thread_priority());
+            URGENT.with(|()| Response::replication(&host.lease()))
+        }
         Request::Report(id, activity) => {
             let slot = host.replication.slot(id);
             *lock(&slot.report) = Some((Instant::now(), activity));
@@ -166,12 +171,14 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
         }
         Request::Vacate(id, node) => Response::replication(&host.replace_copy(id, node)?),
         Request::SetCopies(id, counts) => Response::replication(&host.set_copies(id, counts)?),
+        Request::Conflicts(id) => Response::replication(&host.conflicts(id)),
         Request::SetAside => {
             Response::replication(&dvs_store::replicas::set_aside(&host.config().state))
         }
         Request::Receive { .. }
         | Request::ReceiveVerified { .. }
         | Request::Arrive(..)
+        | Request::ReturnLog(_)
         | Request::ReceivePeriodic(_) => {
             return Err(ErrorKind::InvalidInput.error("this request needs its connection"));
         }
@@ -182,7 +189,7 @@ fn promote(host: &Arc<Host>, id: u64, force: bool) -> Result<(), Error> {
     let catalog = host.fresh_catalog()?;
     let placement = catalog.get(id)?;
     Ok(match (catalog.available(placement), placement.kind) {
-        (0, _) if !force => Err(catalog.unavailable(placement)),
+        (0, _) if !force => Err(host.unavailable(placement)),
         (0, _) => host.take_over(placement, true),
         _ if force && host.is_waiting(&catalog, placement) => host.stop_waiting(placement),
         (_, Kind::Volume) => host.acquire(id).map(drop),

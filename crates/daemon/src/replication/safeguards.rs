@@ -56,6 +56,35 @@ impl Host {
         dvs_replica::session::reject_if_stale(copy, &safeguards).map_err(disk_error(placement))
     }
 
+    pub(super) fn is_in_conflict(self: &Arc<Self>, id: u64) -> bool {
+        self.fresh_safeguards(id).ok().flatten().is_some_and(|it| it.is_in_conflict())
+    }
+
+    /// Some paths at which this host has last found a placement's copies in conflict.
+    pub(super) fn conflicts(&self, id: u64) -> Vec<String> {
+        dvs_replica::conflict::paths(&replicas::folder(&self.config().state, id))
+    }
+
+    /// Says why a placement has no copy in sync, and what to do.
+    pub(super) fn unavailable(self: &Arc<Self>, placement: &Placement) -> Failure {
+        let catalog = self.replication.catalog();
+        if self.is_in_conflict(placement.id) {
+            catalog.conflict(placement, &self.conflicts(placement.id))
+        } else {
+            catalog.unavailable(placement)
+        }
+    }
+
+    /// Whether this host's disk has lost writes to its copy, and another host's copy can replace it.
+    pub(super) fn has_failed_copy(&self, catalog: &Catalog, placement: &Placement) -> bool {
+        placement.home != self.node()
+            && placement.in_sync.intersection(&catalog.live).any(|it| *it != self.node())
+            && dvs_replica::write_errors::has_failed(&replicas::folder(
+                &self.config().state,
+                placement.id,
+            ))
+    }
+
     /// Whether this host's copy has rebooted, and no other copy in sync is there to confirm it.
     pub(super) fn is_waiting(&self, catalog: &Catalog, placement: &Placement) -> bool {
         catalog.is_alone(placement, self.node())
@@ -121,15 +150,12 @@ impl Host {
             )));
         }
         let Placement { copies, .. } = self.place(id, Update::SetCopies(counts))?;
-        let mut stored = Ok(());
-        self.detached().by_id(id).inspect(|entry| {
-            entry.change(|options, _| {
-                stored = Settings::update(options, |it| {
-                    it.copies = Some(copies);
-                    it.min_copies = counts.min_copies.or(it.min_copies).filter(|count| *count > 1);
-                });
-            });
-        });
-        stored
+        let Some(entry) = self.detached().by_id(id) else { return Ok(()) };
+        entry.change(|options, _| {
+            Settings::update(options, |it| {
+                it.copies = Some(copies);
+                it.min_copies = counts.min_copies.or(it.min_copies).filter(|count| *count > 1);
+            })
+        })
     }
 }

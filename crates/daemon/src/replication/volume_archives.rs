@@ -16,7 +16,7 @@ impl Host {
         let slot = self.replication.slot(id);
         let (_operation, placement) = (slot.begin()?, self.own_placement(id)?);
         if !placement.in_sync.contains(&self.node()) {
-            return Err(self.replication.catalog().unavailable(&placement).into());
+            return Err(self.unavailable(&placement).into());
         }
         if self.user_of(id).is_none() {
             self.recover(&placement)?;

@@ -59,6 +59,14 @@ pub(super) fn run(host: &Arc<Host>) {
             store(host, &overview)
                 .unwrap_or_else(|error| log::warn!("cannot store the list of services: {error}"));
         }
+        let names = |it: &Overview| {
+            Vec::from_iter(
+                it.services.values().filter(|it| !it.is_removed).map(|it| it.name.clone()),
+            )
+        };
+        if before.revision == 0 || names(&overview) != names(&before) {
+            host.drop_replica_logs(&overview);
+        }
         before = overview;
         let is_complete = lock(&services.warnings).is_empty();
         services.agent.wait(if is_complete { Duration::MAX } else { RETRY_INTERVAL });

@@ -117,10 +117,9 @@ pub(super) fn stop(host: &Arc<Host>, entry: &Entry) {
 
 /// Removes it with its anonymous volumes.
 pub(super) fn remove(host: &Arc<Host>, entry: &Entry) {
-    if host.detached().by_id(entry.id()).is_some()
-        && let Err(error) = host.remove(&entry.name(), true)
-    {
-        log::warn!("{error}");
+    if host.detached().by_id(entry.id()).is_some() {
+        host.keep_replica_log(entry);
+        host.remove(&entry.name(), true).unwrap_or_else(|error| log::warn!("{error}"));
     }
     remove_volumes(host, &entry.options().0.anonymous_volumes());
 }

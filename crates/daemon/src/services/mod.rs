@@ -4,6 +4,7 @@
 mod agent;
 mod container;
 mod gateway;
+mod logs;
 mod reporter;
 mod sockets;
 mod worker;

@@ -28,6 +28,11 @@ pub(super) fn run(host: &Arc<Host>) {
             replicas: workers.iter().map(|(id, worker)| (*id, worker.observed())).collect(),
             waiting: services.proxy.get().map(|proxy| proxy.waiting()).unwrap_or_default(),
             warnings: lock(&services.warnings).clone(),
+            // A host that cannot list its volumes must not seem to have lost them.
+            volumes: dvs_store::volumes::all(&host.config().state).map_or_else(
+                |_| last.volumes.clone(),
+                |all| all.into_iter().filter(|it| !it.starts_with("anonymous-")).collect(),
+            ),
             ..last.clone()
         };
         let (has_changed, is_due) = (report != last, Instant::now() >= due);

@@ -303,7 +303,11 @@ impl Remote {
     ) -> Result<(), Failure> {
         let done = self.ask(Question::ChangeNetworks(change.clone()))?;
         lock(&self.facts).take();
-        let resident = Resident::of(&self.name(), &self.ask::<Facts>(Question::Facts)?.options);
+        let resident = Resident::of(
+            &host.config().state,
+            &self.name(),
+            &self.ask::<Facts>(Question::Facts)?.options,
+        );
         self.post(Action::Resident(resident.clone()), &[]);
         let neighbours = host
             .neighbourhood()

@@ -114,7 +114,7 @@ impl Host {
             .and_then(|()| self.assign_others(&others, (dc, &name), nodes))
             .and_then(|()| {
                 let role = if first.kept.is_some() { Role::Detached } else { Role::Followed };
-                let resident = Resident::of(&name, &first.options);
+                let resident = Resident::of(&self.config().state, &name, &first.options);
                 let assignment =
                     Assignment { id: dc, name, role, members: self.ways_to(nodes), resident };
                 self.shims().assign(self, &assignment, Some(first), descriptors)

@@ -768,7 +768,7 @@ impl Host {
         &self,
         name: &str,
         to: &str,
-        change: impl FnOnce(),
+        change: impl FnOnce() -> Result<(), Failure>,
     ) -> Result<(), Error> {
         check_name(to)?;
         let mut homes = lock(&self.homes);
@@ -780,6 +780,7 @@ impl Host {
             return Err(ErrorKind::Conflict
                 .error(format!("container {name} is being created; try again in a moment")));
         }
+        change()?;
         if let Some(slot) = homes.remove(name) {
             if let Slot::Running(home) = &slot {
                 home.rename(to);
@@ -787,7 +788,6 @@ impl Host {
             }
             homes.insert(to.to_owned(), slot);
         }
-        change();
         Ok(())
     }
 }

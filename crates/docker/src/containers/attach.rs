@@ -4,7 +4,7 @@ use super::logs::{self, Encoder, Range};
 use super::program::{self, copy_input};
 use crate::Api;
 use crate::http::{Framing, Problem, Reply, Request, Result, Sink};
-use dvs_api::manage::{ManageRequest, ManageResponse};
+use dvs_api::manage::{ManageRequest, ManageResponse, OutputGap};
 use dvs_api::protocol::{self, Response};
 use dvs_engine::line::Line;
 use std::os::fd::{AsFd, OwnedFd};
@@ -19,7 +19,7 @@ pub(crate) fn attach(api: &Api, request: &mut Request, name: &str) -> Result<Rep
     if !query.flag("stream") {
         let (sink, _) = request.attach(framing)?;
         if with_past {
-            logs::send(api, &container, Range::default(), encoder, &sink)?;
+            logs::send(api, &container, Range::default(), encoder, (&sink, &mut false))?;
         }
         return Ok(Reply::Streamed);
     }
@@ -72,6 +72,9 @@ fn follow(
             }
             Some((Response::Manage(ManageResponse::Output(pieces)), _)) => {
                 sink.send(encoder.encode(&pieces))?;
+            }
+            Some((Response::Manage(ManageResponse::Gap(OutputGap::Missed)), _)) => {
+                return Err(Problem::conflict(OutputGap::Missed.describe("the container")));
             }
             Some((Response::Manage(ManageResponse::Exit(_)), _)) => return Ok(()),
             _ => {}

@@ -4,7 +4,6 @@ use super::{Container, mounts, position};
 use crate::filters::Filters;
 use crate::http::{Problem, Reply, Request, Result};
 use crate::{Api, networks};
-use dvs_api::deploy::Successor;
 use dvs_api::manage::{ContainerDetails, ContainerState, Health, ManageRequest};
 use dvs_engine::syntax::ports;
 use hyper::StatusCode;
@@ -144,14 +143,12 @@ pub(crate) fn list(api: &Api, request: &Request) -> Result<Reply> {
 
 pub(crate) fn prune(api: &Api, request: &Request) -> Result<Reply> {
     let filters = Filters::of(&request.query, &["label", "label!", "until"])?;
-    let (containers, until, mut removed, mut bytes) =
-        (api.containers()?, filters.until()?, Vec::new(), 0);
-    // A container that is being replaced may have to run again.
-    let successors = containers.iter().filter_map(|it| Successor::of(&it.details.options));
-    let replaced = Vec::from_iter(successors.map(|it| format!("{:016x}", it.predecessor)));
-    for container in
-        containers.iter().filter(|it| !it.is_running() && !replaced.contains(&it.key()))
-    {
+    let (until, mut removed, mut bytes) = (filters.until()?, Vec::new(), 0);
+    api.engine.daemon_folder().map_err(Problem::unavailable)?;
+    let containers =
+        Vec::from_iter(api.engine.prunable_containers().into_iter().map(Container::new));
+    for container in &containers {
+        api.subjects.remember(container);
         if container.details.info.created.cast_signed() < until
             && filters.passes_labels(&container.labels())
         {

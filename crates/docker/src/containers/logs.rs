@@ -4,10 +4,13 @@ use super::Container;
 use crate::Api;
 use crate::http::{Framing, Problem, Query, Reply, Request, Result, Sink};
 use dvs_api::client::Client;
-use dvs_api::manage::{ManageRequest, ManageResponse, OutputPiece, RestartPolicy};
+use dvs_api::manage::{ManageRequest, ManageResponse, OutputGap, OutputPiece, RestartPolicy};
 use dvs_api::protocol::{self, Response};
 use dvs_engine::syntax::times;
 use std::os::fd::AsFd;
+
+/// The stream whose frame makes Docker's clients fail with its text.
+const SYSTEM_ERROR: u8 = 3;
 
 /// Encodes the streams that a client has selected.
 pub(super) struct Encoder {
@@ -77,7 +80,16 @@ pub(crate) fn logs(api: &Api, request: &mut Request, name: &str) -> Result<Reply
         follow: query.flag("follow"),
     };
     let sink = request.stream(encoder.framing.content_type());
-    send(api, &container, range, encoder, &sink)?;
+    let (framing, mut has_missed) = (encoder.framing, false);
+    send(api, &container, range, encoder, (&sink, &mut has_missed))?;
+    if has_missed {
+        let message = OutputGap::Missed.describe(container.name());
+        // A terminal's stream has no frames, so only its abrupt end can tell.
+        if container.has_terminal() {
+            return Err(Problem::conflict(message));
+        }
+        sink.output(framing, SYSTEM_ERROR, message.as_bytes())?;
+    }
     Ok(Reply::Streamed)
 }
 
@@ -88,13 +100,15 @@ fn watch_exit(api: &Api, container: &Container) -> Result<Client> {
     Ok(client)
 }
 
+/// Sets `has_missed` if output was dropped before the client could read it.
 pub(super) fn send(
     api: &Api,
     container: &Container,
     mut range: Range,
     mut encoder: Encoder,
-    sink: &Sink,
+    (sink, has_missed): (&Sink, &mut bool),
 ) -> Result<()> {
+    let mut is_resumed = false;
     let is_over = |until: Option<i64>| until.is_some_and(|it| it < dvs_sys::clock::real());
     let (mut details, mut client) = (container.details.clone(), api.home(container)?);
     let (mut follow, started) =
@@ -136,12 +150,16 @@ pub(super) fn send(
                         return Ok(());
                     }
                 }
+                Ok((Response::Manage(ManageResponse::Gap(gap)), _)) => {
+                    *has_missed |= is_resumed || gap == OutputGap::Missed;
+                }
                 Ok(_) => return Ok(()),
                 Err(failure) => break Some(failure),
             }
         };
         // The next request continues after the last piece: up to the exit, or at the next daemon.
         follow &= failure.is_some();
+        is_resumed = range.since.is_some();
         client = match failure {
             None => api.home(container)?,
             Some(failure) => api.engine.home_again(&client, &mut details, failure)?,

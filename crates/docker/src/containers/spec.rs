@@ -9,6 +9,7 @@ use dvs_api::guest::Vos;
 use dvs_api::manage::{MAX_STOP_SECONDS, RestartPolicy};
 use dvs_engine::RunSpec;
 use dvs_engine::spec::{HealthSpec, HealthTest, HomeMode, Network, ProgramSpec};
+use dvs_engine::syntax::log_options::LogOption;
 use dvs_engine::syntax::node_range::NodeRange;
 use dvs_engine::syntax::{capabilities, hosts, named_signals, ports, quantities};
 use dvs_image::config::Defaults;
@@ -132,14 +133,18 @@ pub(super) fn translate(
     limit(&host, &mut spec)?;
     connect(body, &host, &mut spec)?;
     mounts::translate(&host, &mut spec)?;
-    let has_log_options = host.log_config.and_then(|it| it.config).is_some_and(|it| !it.is_empty());
-    let warning = "HostConfig.LogConfig.Config has no effect: DVS keeps the last 4 to 8 MiB of a container's output";
-    Ok(Translation {
-        spec,
-        entrypoint,
-        command,
-        warnings: Vec::from_iter(has_log_options.then(|| warning.into())),
-    })
+    let log_options = host.log_config.and_then(|it| it.config).unwrap_or_default();
+    let mut warnings = Vec::new();
+    for (name, value) in std::collections::BTreeMap::from_iter(log_options) {
+        let field = format!("HostConfig.LogConfig.Config.{name:.100}");
+        if LogOption::NAMES.contains(&name.as_str()) {
+            spec.log_options
+                .push(format!("{name}={value}").parse().map_err(Problem::of_field(&field))?);
+        } else {
+            warnings.push(format!("{field} has no effect"));
+        }
+    }
+    Ok(Translation { spec, entrypoint, command, warnings })
 }
 
 /// An entrypoint in the request discards the image's command. One empty word only removes the image's entrypoint.

@@ -148,15 +148,26 @@ fn workspace(api: &Api) -> Result<Scratch> {
     Ok(Scratch::create(state, &format!("upload-{:x}", fresh_number(0)))?)
 }
 
+/// The name and text of the first of these files that the context has.
+fn first_text<'a>(
+    context: &Path,
+    names: impl Iterator<Item = &'a str>,
+) -> Result<Option<(&'a str, String)>> {
+    let mut texts = names.map(|name| Ok(read_text(context, name)?.map(|text| (name, text))));
+    texts.find_map(Result::transpose).transpose()
+}
+
 fn read_files(query: &Query, context: &Path) -> Result<(Dockerfile, Ignore)> {
     let name = query.get("dockerfile").unwrap_or("Dockerfile");
-    let fallback =
-        || if name == "Dockerfile" { read_text(context, "dockerfile") } else { Ok(None) };
-    let text = read_text(context, name)?.map_or_else(fallback, |text| Ok(Some(text)))?;
-    let text = text.ok_or_else(|| Problem::invalid(format!("the context has no {name}")))?;
-    // Clients send the Dockerfile and this file even if they are to be ignored.
-    let ignore = Ignore::parse(&read_text(context, ".dockerignore")?.unwrap_or_default())
-        .map_err(Problem::of_field(".dockerignore"))?;
+    let lower_case = (name == "Dockerfile").then_some("dockerfile");
+    let dockerfile = first_text(context, [name].into_iter().chain(lower_case))?;
+    let (name, text) =
+        dockerfile.ok_or_else(|| Problem::invalid(format!("the context has no {name}")))?;
+    // The classic client knows only .dockerignore, and sends that and the Dockerfile even if they are to be ignored.
+    let own = format!("{name}.dockerignore");
+    let (file, rules) =
+        first_text(context, [&*own].into_iter().chain(Ignore::FILES))?.unwrap_or_default();
+    let ignore = Ignore::parse(&rules).map_err(Problem::of_field(file))?;
     Ok((Dockerfile::parse(name, &text, query.get("target")).map_err(Problem::invalid)?, ignore))
 }
 

@@ -170,16 +170,19 @@ impl Authority {
     }
 }
 
+/// The public key in a certificate of the cluster. Nothing is verified.
+#[must_use]
+pub fn public_key(certificate: &[u8]) -> Option<[u8; PUBLIC_KEY]> {
+    let mut store = rustls::RootCertStore::empty();
+    store.add_parsable_certificates([certificate.into()]);
+    // The key is the end of its description (RFC 8410, 4).
+    store.roots.first()?.subject_public_key_info.last_chunk().copied()
+}
+
 /// Whether the authority of a certificate (DER) has made a signature by [`Authority::sign`].
 #[must_use]
 pub fn has_signed(authority: &[u8], statement: &[u8], signature: &[u8]) -> bool {
-    let mut store = rustls::RootCertStore::empty();
-    store.add_parsable_certificates([authority.into()]);
-    // The key is the end of its description (RFC 8410, 4).
-    let key = store
-        .roots
-        .first()
-        .and_then(|root| root.subject_public_key_info.last_chunk::<PUBLIC_KEY>());
+    let key = public_key(authority);
     let signed = [STATEMENT, statement].concat();
     key.is_some_and(|key| UnparsedPublicKey::new(&ED25519, key).verify(&signed, signature).is_ok())
 }

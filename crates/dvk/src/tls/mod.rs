@@ -15,7 +15,9 @@ mod stranger;
 #[cfg(test)]
 mod tests;
 
-pub use authority::{Authority, AuthorityError, CERTIFICATE_LIFE, Issued, NodeKey, has_signed};
+pub use authority::{
+    Authority, AuthorityError, CERTIFICATE_LIFE, Issued, NodeKey, has_signed, public_key,
+};
 pub(crate) use connection::TlsStream;
 pub(crate) use stranger::answer;
 pub use stranger::{AskError, Invitation, MAX_QUESTION, ask};

@@ -87,6 +87,19 @@ impl Overview {
         }
     }
 
+    /// Why a placement waits for a user, if it does.
+    pub fn reason(&self, engine: &Engine, placement: &Placement) -> Option<String> {
+        if self.waiting.contains(&placement.id) {
+            return Some(self.catalog.unconfirmed(placement).message);
+        }
+        self.safeguards.get(&placement.id).filter(|it| it.is_in_conflict())?;
+        let home = engine.daemon(&self.catalog.name_of(placement.home));
+        let paths = engine
+            .ask_daemon(&home, |it| it.replication(ReplicationRequest::Conflicts(placement.id)));
+        let paths: Vec<String> = paths.map(|it| it.1).unwrap_or_default();
+        Some(self.catalog.conflict(placement, &paths).message)
+    }
+
     /// Asks about the placements of these containers.
     pub fn of(engine: &Engine, containers: &[ContainerDetails]) -> Overview {
         Overview::collect(engine, |catalog| {

@@ -43,31 +43,33 @@ const SESSION: [&str; 28] = [
     "DVS_*",
 ];
 
-/// Words by which a variable's name gives itself away as a secret.
-const SECRET: [&str; 9] = [
-    "TOKEN",
-    "SECRET",
-    "PASSWORD",
-    "PASSWD",
-    "PASSPHRASE",
-    "CREDENTIAL",
-    "API_KEY",
-    "APIKEY",
-    "PRIVATE_KEY",
-];
-
 type Variables = BTreeMap<OsString, OsString>;
 
-/// Whether a variable of the caller is passed unasked.
-fn passes(name: &OsStr) -> bool {
-    let Some(name) = name.to_str() else { return true };
-    let upper = name.to_ascii_uppercase();
-    let session = SESSION.iter().any(|pattern| match pattern.strip_suffix('*') {
+fn is_of_session(name: &OsStr) -> bool {
+    let upper = name.to_string_lossy().to_ascii_uppercase();
+    SESSION.iter().any(|pattern| match pattern.strip_suffix('*') {
         Some(beginning) => upper.starts_with(beginning),
         None => upper == *pattern,
-    });
-    let secret = upper.ends_with("_KEY") || SECRET.iter().any(|word| upper.contains(word));
-    !session && !secret
+    })
+}
+
+fn is_secret(name: &OsStr, value: &OsStr) -> bool {
+    super::credentials::is_secret(&name.to_string_lossy(), &value.to_string_lossy())
+}
+
+/// The names of the caller's variables that an environment lacks because they look like secrets.
+pub(crate) fn withheld(caller: &Variables, environment: &[Text]) -> Vec<String> {
+    let is_set = |name: &OsStr| {
+        environment
+            .iter()
+            .any(|it| it.0.split(|byte| *byte == b'=').next() == Some(name.as_bytes()))
+    };
+    let secrets =
+        caller.iter().filter(|(name, value)| is_secret(name, value) && !is_of_session(name));
+    secrets
+        .filter(|it| !is_set(it.0))
+        .map(|it| it.0.to_string_lossy().escape_debug().to_string())
+        .collect()
 }
 
 /// What the environment is made from.
@@ -94,7 +96,8 @@ pub(crate) struct Sources<'a> {
 pub(crate) fn build(sources: &Sources<'_>) -> Result<Vec<Text>, Failure> {
     let mut variables = Variables::new();
     for (name, value) in sources.caller {
-        if (sources.inherit || sources.passes_term && name == "TERM") && passes(name) {
+        let is_wanted = sources.inherit || sources.passes_term && name == "TERM";
+        if is_wanted && !is_of_session(name) && !is_secret(name, value) {
             variables.insert(name.clone(), value.clone());
         }
     }

@@ -1,5 +1,6 @@
 //! Turns a [`RunSpec`] and a [`Caller`] into a [`Plan`]. Apart from pulling an image, nothing is created.
 
+mod credentials;
 pub mod environment;
 mod guest;
 pub mod health;
@@ -37,6 +38,8 @@ pub struct Plan {
     pub detached: DetachedOptions,
     /// What the user should know.
     pub warnings: Vec<String>,
+    /// The caller's variables that it does not inherit, because they look like secrets.
+    pub withheld: Vec<String>,
     /// The names that were made up for its volumes.
     pub(crate) anonymous_volumes: Vec<String>,
     /// The limits that the user has set, which a node may have to lower.
@@ -141,6 +144,9 @@ impl<'a> Resolver<'a> {
         if let Some(stored) = &stored {
             stored.complete(&self, (&mut options, &mut settings), &mut program)?;
         }
+        let inherits = spec.vos.has_linux_tree() && stored.is_none() && !spec.minimal_environment;
+        let withheld =
+            inherits.then(|| environment::withheld(&self.caller.environment, &program.environment));
         let (image, pin) = stored.map(|it| (it.defaults, it.pin)).unwrap_or_default();
         let mut detached = DetachedOptions::default();
         if spec.mode != Mode::Foreground {
@@ -162,6 +168,7 @@ impl<'a> Resolver<'a> {
             program,
             detached,
             warnings,
+            withheld: withheld.unwrap_or_default(),
             anonymous_volumes,
             ulimits,
             _image_pin: pin,
@@ -282,6 +289,8 @@ fn settings(spec: &RunSpec, has_oci_image: bool) -> Settings {
     settings.min_copies = spec.min_copies.filter(|copies| *copies > 1);
     settings.checkpoint_every = spec.checkpoint_every.map(|it| it.as_millis() as u64);
     settings.rollback = spec.rollback;
+    settings.log_limit = crate::syntax::log_options::limit(&spec.log_options);
+    settings.project_names.clone_from(&spec.project_names);
     settings
 }
 

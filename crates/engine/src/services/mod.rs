@@ -229,7 +229,7 @@ impl Engine {
         Ok(template::encode(state, origin.0, origin.1, plan)?)
     }
 
-    /// Warns if a new service may run on a host that lacks the data of its volumes.
+    /// Warns that the volumes of a new service tie its replicas to their hosts.
     pub fn warn_of_local_volumes(&self, name: &str, spec: &Spec, plan: &Plan) {
         if spec.is_exclusive
             && plan.options.network != NetworkOption::Host
@@ -238,7 +238,7 @@ impl Engine {
             && !self.other_members().is_empty()
         {
             self.warn(&format!(
-                "service {name} gets a separate volume on each host; to keep it with its data, add a constraint or use a volume with --copies"
+                "service {name} gets a separate volume on each host, and each replica waits while its host is down or drained; a volume with --copies follows its replica"
             ));
         }
     }

@@ -11,6 +11,7 @@ use crate::images::PullPolicy;
 use crate::secrets::SecretSpec;
 use crate::syntax::Choice;
 use crate::syntax::hosts::HostEntry;
+use crate::syntax::log_options::LogOption;
 use crate::syntax::mounts::{Mount, Share};
 use crate::syntax::node_range::NodeRange;
 use dvs_api::guest::{Disk, Vos};
@@ -94,6 +95,8 @@ pub struct RunSpec {
     pub networks: Vec<Network>,
     /// Its further names in named networks.
     pub network_aliases: Vec<String>,
+    /// See [`dvs_api::settings::Settings::project_names`].
+    pub project_names: Vec<String>,
     /// Its published ports.
     pub ports: Vec<Publish>,
     /// The image's exposed ports are published too.
@@ -148,6 +151,8 @@ pub struct RunSpec {
     pub stop_timeout: Option<u32>,
     /// Its health check.
     pub health: HealthSpec,
+    /// The size of its log.
+    pub log_options: Vec<LogOption>,
 }
 
 /// Who keeps a container.

@@ -182,6 +182,10 @@ impl RunSpec {
                     }
                 })
             }
+            "log-opt" => {
+                let key = |it: &syntax::log_options::LogOption| it.name().to_owned();
+                change(&mut self.log_options, how, one(name, str::parse), key)
+            }
             "disk" => change(&mut self.disks, how, one(name, syntax::disk), |it| it.name.clone()),
             _ => return None,
         })

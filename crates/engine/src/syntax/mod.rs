@@ -3,6 +3,7 @@
 pub mod capabilities;
 pub mod detach_keys;
 pub mod hosts;
+pub mod log_options;
 pub mod mounts;
 pub mod named_signals;
 pub mod node_range;

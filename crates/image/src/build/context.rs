@@ -20,6 +20,9 @@ const MATCHING: MatchOptions = MatchOptions {
 pub struct Ignore(Vec<(Pattern, bool)>);
 
 impl Ignore {
+    /// The files of a context with such rules. The first that exists counts, unless the Dockerfile has its own.
+    pub const FILES: [&str; 2] = [".dockerignore", ".containerignore"];
+
     /// Parses the file's text.
     ///
     /// # Errors

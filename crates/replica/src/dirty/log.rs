@@ -157,6 +157,9 @@ impl Shared {
             drop(state);
             let flushed = dvs_sys::hostfile::sync_file_system(self.root.as_fd());
             state = lock(&self.state);
+            if let Err(error) = flushed {
+                crate::write_errors::record(&state.folder, &error.into());
+            }
             if state.is_closed {
                 break;
             }

@@ -87,7 +87,7 @@ pub(crate) fn agree(left: &Inspection, right: &Inspection) -> bool {
 }
 
 /// Whether `own` is missing, shorter, or has zeros or unreadable chunks where `other` has data.
-pub(crate) fn has_gap(own: &Inspection, other: &Inspection) -> bool {
+fn has_gap(own: &Inspection, other: &Inspection) -> bool {
     let size = |it: &Inspection| it.object.as_ref().map(|object| object.size);
     let has_data = |hash: &Hash| hash.as_ref().is_some_and(|it| !it.is_empty());
     size(own) < size(other)

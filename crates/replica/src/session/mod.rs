@@ -9,6 +9,7 @@ mod scrub;
 mod supervisor;
 
 use crate::check::{Pace, Suspicion};
+use crate::conflict;
 use crate::connection::Connection;
 use crate::precheck::Precheck;
 use crate::queue::Queues;
@@ -18,7 +19,7 @@ use crate::tracking::Tracking;
 use dvs_api::Failure;
 use dvs_api::error::reason;
 use dvs_api::replication::{
-    Activity, Catalog, Comparison, Placement, ReplicationRequest, Safeguards, Update,
+    Activity, Catalog, Comparison, Kind, Placement, ReplicationRequest, Safeguards, Update,
 };
 use dvs_api::sync::lock;
 use dvs_fs::tree::host::mirror::Mirror;
@@ -52,7 +53,8 @@ const IDLE_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Marks a copy as incomplete if its generation is older than the cluster's. Returns whether it has.
 pub fn reject_if_stale(copy: &mut LocalCopy, safeguards: &Safeguards) -> std::io::Result<bool> {
-    let is_stale = crate::generation_of(&copy.folder) < safeguards.generation;
+    let is_stale =
+        !safeguards.is_in_conflict() && crate::generation_of(&copy.folder) < safeguards.generation;
     if is_stale && copy.description().is_complete {
         log::warn!(
             "the copy in {} is older than the cluster's record, as after a restore",
@@ -65,6 +67,7 @@ pub fn reject_if_stale(copy: &mut LocalCopy, safeguards: &Safeguards) -> std::io
 
 /// The right to change a copy. Dropping it closes the session.
 pub struct Session {
+    daemon: PathBuf,
     placement: Placement,
     root: PathBuf,
     copy: Arc<Mutex<Option<LocalCopy>>>,
@@ -140,6 +143,7 @@ impl Session {
         let (stream, trust) = (Arc::new(stream), copy.trust());
         let (events, inbox) = channel();
         let session = Session {
+            daemon: daemon.into(),
             placement,
             root: copy.root(),
             copy: Arc::new(Mutex::new(Some(copy))),
@@ -281,16 +285,17 @@ impl Session {
         let _ = self.await_backups(|_| true, None);
         let (backups, catalog) =
             (self.stream.state().queues.in_sync(), lock(&self.view).catalog.clone());
-        let Placement { home, .. } = self.placement;
-        let found = self.stream.compare(&backups, Suspicion::Paths(damaged), Pace::Full).map_err(
-            |error| {
-                Failure::new(format!(
-                    "comparing the copies of {}: {}; if dvs copies ls shows a lost copy, try again",
-                    self.placement,
-                    reason(&error)
-                ))
-            },
-        )?;
+        let Placement { home, kind, .. } = self.placement;
+        // Only a container's own files have checksums.
+        let suspicion =
+            if kind == Kind::Container { Suspicion::Paths(damaged) } else { Suspicion::Unknown };
+        let found = self.stream.compare(&backups, suspicion, Pace::Full).map_err(|error| {
+            Failure::new(format!(
+                "comparing the copies of {}: {}; if dvs copies ls shows a lost copy, try again",
+                self.placement,
+                reason(&error)
+            ))
+        })?;
         let at = |node, path: &Vec<u8>| {
             format!(
                 "/{} of {} on node {}",
@@ -316,9 +321,11 @@ impl Session {
                 .iter()
                 .map(|path| format!("{} differs from its backups; {remedy}", at(home, path))),
         );
+        report.damaged.extend(self.report_conflicts(&found.conflicts, &catalog)?);
         for (node, paths) in &found.backups {
             // A resynchronisation would spread the home's damage.
-            match found.home.is_empty().then(|| self.resync(*node)) {
+            match (found.home.is_empty() && found.conflicts.is_empty()).then(|| self.resync(*node))
+            {
                 Some(Ok(())) => report.repaired.extend(
                     paths
                         .iter()
@@ -330,6 +337,34 @@ impl Session {
             }
         }
         Ok(report)
+    }
+
+    /// Makes unused files wait for a user's choice. A running container is not ended for a check.
+    fn report_conflicts(
+        &self,
+        paths: &BTreeSet<Vec<u8>>,
+        catalog: &Catalog,
+    ) -> Result<Vec<String>, Failure> {
+        let is_used = lock(&self.view).activity.user.is_some();
+        if let Some(copy) = lock(&self.copy).as_ref().filter(|_| !is_used && !paths.is_empty()) {
+            conflict::declare(
+                &mut Connection::new(self.daemon.clone()),
+                &self.placement,
+                copy,
+                paths,
+            )?;
+            return Ok(vec![
+                catalog.conflict(&self.placement, &conflict::paths(&copy.folder)).message,
+            ]);
+        }
+        let describe = |path: &Vec<u8>| {
+            format!(
+                "the copies of {} differ at /{}, and no majority decides; stop its container and check again to choose one",
+                self.placement,
+                String::from_utf8_lossy(path).escape_debug()
+            )
+        };
+        Ok(paths.iter().map(describe).collect())
     }
 
     fn resync(&self, node: u16) -> Result<(), Failure> {

@@ -35,7 +35,7 @@ impl Scrub {
             (_, None) | (Trust::Verified, Some(Trust::Verified)) => return,
             (Trust::Verified, _) => Suspicion::Paths(&[]),
             (_, Some(Trust::Verified)) => Suspicion::Everywhere,
-            _ => Suspicion::Gaps,
+            _ => Suspicion::Unknown,
         };
         stream.state().precheck.iter_mut().for_each(|it| it.suspicion = suspicion);
         let (stream, nodes) = (Arc::clone(stream), BTreeSet::from_iter(backups.keys().copied()));

@@ -213,6 +213,9 @@ impl Builder<'_> {
                 level: servers.level,
                 init: super::init::role(settings),
                 retry_lost: settings.retry_lost.try_into().ok(),
+                // Each instance of a uml guest has a kernel of its own.
+                shares_tmpfs: settings.vos != dvs_api::guest::Vos::Uml
+                    && settings.sandbox.tmpfs.iter().any(|it| it.flags & libc::MS_RDONLY == 0),
             },
         }
     }

@@ -165,7 +165,8 @@ impl Home {
 
     /// Its programs find its neighbours from now on, and these find them.
     fn meet_neighbours(self: &Arc<Self>) -> Result<(), String> {
-        let resident = Resident::of(&self.name(), &lock(&self.options)).unwrap_or_default();
+        let resident = Resident::of(&self.host.config().state, &self.name(), &lock(&self.options))
+            .unwrap_or_default();
         self.part.publish(Reserved::default())?;
         self.part.meet(match self.host.delegated_neighbours() {
             Some(neighbours) => neighbours,

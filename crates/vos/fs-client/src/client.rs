@@ -375,6 +375,14 @@ impl Client {
                     client.tell(&Operation::RecallDone { notice: number });
                 });
             }
+            Notice::OwnerChanged { number, inode } => {
+                self.cache().stale(Stale::Attributes(inode));
+                // Without a thread the server goes on after its time.
+                self.in_background(move |client| {
+                    client.invalidators().iter().for_each(|kernel| kernel.refresh(inode));
+                    client.tell(&Operation::RecallDone { notice: number });
+                });
+            }
             Notice::TokenWanted(inode) => self.release_token(inode),
             Notice::Orphans(orphans) => {
                 // Without a thread they are told of again.

@@ -131,7 +131,7 @@ pub trait Hooks: Send + Sync {
     /// A thread's call is about to fail with `EINTR`, which FUSE cannot ask the kernel to restart.
     fn interrupting(&self, _thread: u32) {}
 
-    /// Somebody who sees the mount is to look a path up, without following a link at its end; may wait for that.
+    /// Somebody who sees the mount is to `lstat` a path; may wait for that.
     fn look_up(&self, _path: &[u8]) {}
 
     /// A directory has been renamed and is there now. Called before the rename is answered; may wait

@@ -37,6 +37,10 @@ pub trait Invalidator: Send + Sync {
     }
     /// Drop the attributes.
     fn attributes(&self, inode: InodeId);
+    /// Replace the attributes with the current ones. May wait for the server.
+    fn refresh(&self, inode: InodeId) {
+        self.attributes(inode);
+    }
     /// Drop content and attributes.
     fn content(&self, inode: InodeId);
     /// The ids of a file's page caches.

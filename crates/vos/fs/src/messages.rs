@@ -845,4 +845,11 @@ pub enum Notice {
     },
     /// These objects have no name any more, and keep their room until the client forgets them. Nobody waits for that.
     Orphans(Vec<InodeId>),
+    /// Make the kernel read the attributes of an object that has a new owner or group, then send `RecallDone`.
+    OwnerChanged {
+        /// Number, for `RecallDone`.
+        number: u64,
+        /// The object.
+        inode: InodeId,
+    },
 }

@@ -56,11 +56,13 @@ pub enum Reason {
     Failed,
     /// With `--retry-lost`: placed, it could not start again, or would keep an ancestor from that.
     Retry,
+    /// The container has a writable tmpfs, whose files only this node has.
+    Tmpfs,
 }
 
 impl Reason {
     /// All of them, in the order in which they are shown.
-    pub const ALL: [Reason; 23] = [
+    pub const ALL: [Reason; 24] = [
         Reason::Policy,
         Reason::First,
         Reason::Placed,
@@ -84,6 +86,7 @@ impl Reason {
         Reason::NodeLost,
         Reason::Failed,
         Reason::Retry,
+        Reason::Tmpfs,
     ];
 
     /// A short name for machine-readable output.
@@ -113,6 +116,7 @@ impl Reason {
             Reason::NodeLost => "node-lost",
             Reason::Failed => "failed",
             Reason::Retry => "retry",
+            Reason::Tmpfs => "tmpfs",
         }
     }
 
@@ -154,6 +158,7 @@ impl fmt::Display for Reason {
             Reason::NodeLost => "the other node was lost",
             Reason::Failed => "its caller could not be read or converted",
             Reason::Retry => "--retry-lost keeps it with its parent",
+            Reason::Tmpfs => "the container has a tmpfs, whose files only its home has",
         })
     }
 }

@@ -11,7 +11,7 @@ use axum::body::Body;
 use axum::extract::{Extension, Path, Query, State};
 use axum::response::IntoResponse;
 use dvs_api::Failure;
-use dvs_api::manage::{ManageRequest, ManageResponse, OutputPiece};
+use dvs_api::manage::{ManageRequest, ManageResponse, OutputGap, OutputPiece};
 use dvs_api::protocol::{Request, Response};
 use dvs_engine::monitor::lines::Lines;
 use dvs_engine::syntax::times;
@@ -129,20 +129,24 @@ pub(super) async fn logs(
         client
             .send(&request(query.follow == Some(true), since, query.tail.map(Into::into)), &[])?;
         let read = move |sink: &Sink| {
-            let mut lines = Lines::default();
+            let (mut lines, mut has_missed) = (Lines::default(), false);
             while !sink.0.is_closed() {
                 if dvs_sys::descriptor::wait_readable(client.as_fd(), Some(LIVENESS_INTERVAL))
                     .unwrap_or(true)
                 {
-                    let Response::Manage(ManageResponse::Output(pieces)) = client.receive()?.0
-                    else {
-                        break;
-                    };
-                    sink.send(pieces.iter().flat_map(|piece| lines.push(piece)).map(line));
+                    match client.receive()?.0 {
+                        Response::Manage(ManageResponse::Output(pieces)) => {
+                            sink.send(pieces.iter().flat_map(|piece| lines.push(piece)).map(line));
+                        }
+                        Response::Manage(ManageResponse::Gap(gap)) => {
+                            has_missed |= gap == OutputGap::Missed;
+                        }
+                        _ => break,
+                    }
                 }
             }
             sink.send(lines.rest().map(line));
-            Ok(())
+            if has_missed { Err(Failure::new(OutputGap::Missed.describe(&name))) } else { Ok(()) }
         };
         respond(produce(permit, read), query.seconds)
     })

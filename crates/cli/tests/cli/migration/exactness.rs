@@ -63,31 +63,22 @@ fn migrate(cluster: &Cluster, pid: &str, to: &str) -> Ran {
     saved
 }
 
-fn check_trees(route: &str) {
+fn check_trees(options: &[&str], route: &str) {
     needs_python!();
     let cluster = Cluster::new("3");
     let perform = |pid: &str, to: &str| migrate(&cluster, pid, to);
-    assert_eq!(
-        serve(
-            &cluster,
-            &["--tmpfs", "/scratch:exec"],
-            &format!("python3 whole.py {route}"),
-            perform
-        )
-        .0,
-        "ok\n"
-    );
+    assert_eq!(serve(&cluster, options, &format!("python3 whole.py {route}"), perform).0, "ok\n");
     cluster.end();
 }
 
 #[test]
 fn a_tree_moves_with_what_it_shares() {
-    check_trees("'n2 --tree' 'n1 --tree'");
+    check_trees(&[], "'n2 --tree' 'n1 --tree'");
 }
 
 #[test]
 fn a_checkpoint_holds_what_a_tree_shares() {
-    check_trees("checkpoint");
+    check_trees(&["--tmpfs", "/scratch:exec"], "checkpoint");
 }
 
 #[test]
@@ -194,23 +185,19 @@ fn a_published_udp_port_answers_right_after_a_move() {
 }
 
 #[test]
-fn a_drain_leaves_a_process_with_the_files_of_its_tmpfs() {
+fn a_process_stays_with_its_tmpfs_even_while_that_is_empty() {
     needs_containers!();
     let cluster = Cluster::new("3");
     let run =
         ["run", "-d", "--name", "it", "--nodes", "3", "--place", "home", "--tmpfs", "/scratch"];
-    let script = "echo $$ >pid; until [ -e go ]; do sleep .02; done; echo data >/scratch/file; : >written; \
-                  until [ -e stop ]; do sleep .02; done; cat /scratch/file";
+    let script = "echo $$ >pid; until [ -e stop ]; do sleep .02; done; cat /scratch/file";
     cluster.good(&[&run[..], &["--", "bash", "-c", script]].concat());
     let work = cluster.0.work();
     let pid = || fs::read_to_string(work.join("pid")).unwrap_or_default();
     eventually("the guest has started", || pid().ends_with('\n'));
-    migrate(&cluster, pid().trim(), "n2 --tree").good();
-    fs::write(work.join("go"), "").unwrap();
-    eventually("the guest has written its file", || work.join("written").exists());
-    let drained = cluster.0.output(&["node", "drain", "--migrate", "n2"]);
-    assert!(format!("{}{}", drained.out, drained.err).contains("tmpfs /scratch"), "{drained:?}");
-    cluster.good(&["node", "resume", "n2"]);
+    let refused = migrate(&cluster, pid().trim(), "n2 --tree");
+    assert!(refused.code != 0 && refused.err.contains("tmpfs /scratch"), "{refused:?}");
+    cluster.good(&["exec", "it", "--", "sh", "-c", "echo data >/scratch/file"]);
     fs::write(work.join("stop"), "").unwrap();
     assert_eq!([cluster.good(&["wait", "it"]), cluster.good(&["logs", "it"])], ["0\n", "data\n"]);
     cluster.good(&["rm", "it"]);
@@ -271,10 +258,7 @@ mod long {
         needs_python!();
         let cluster = Cluster::new("3");
         let perform = |pid: &str, to: &str| migrate(&cluster, pid, to);
-        assert_eq!(
-            serve(&cluster, &["--tmpfs", "/scratch"], "python3 exact.py", perform).0,
-            "ok\n"
-        );
+        assert_eq!(serve(&cluster, &[], "python3 exact.py", perform).0, "ok\n");
         cluster.end();
     }
 

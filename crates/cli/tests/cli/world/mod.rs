@@ -212,7 +212,9 @@ impl World {
         let mut left = self.left_running();
         for folder in [self.run_folder(), self.state_folder()] {
             // Folders and their guards are kept for the next command while one of them is used.
-            left.extend(files(&folder).into_iter().filter(|file| !file.ends_with("/guard")));
+            // A state folder keeps the name of its machine.
+            let is_kept = |file: &String| file.ends_with("/guard") || file.ends_with("/machine-1");
+            left.extend(files(&folder).into_iter().filter(|file| !is_kept(file)));
         }
         let ours = |text: &String| text.contains(self.root.path().to_str().unwrap());
         left.extend(mounts().difference(&self.mounts).filter(|mount| ours(mount)).cloned());

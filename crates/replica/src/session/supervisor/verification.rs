@@ -3,6 +3,7 @@
 use super::{Event, Supervisor};
 use crate::change::Change;
 use crate::check::{Differences, Pace};
+use crate::conflict;
 use crate::dirty::regions::Region;
 use dvs_store::replicas::{LocalCopy, Trust};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,12 +40,11 @@ impl Supervisor {
             self.stream.update(|state| state.precheck.iter_mut().for_each(|it| it.found = None));
         }
         let Some((nodes, found)) = self.scrub.finish() else { return Ok(()) };
-        if found.home.is_empty() && copy.set_trust(Trust::Verified).is_ok() {
+        let is_right = found.home.is_empty() && found.conflicts.is_empty();
+        if is_right && copy.set_trust(Trust::Verified).is_ok() {
             self.trust = Trust::Verified;
         }
-        for node in
-            nodes.iter().filter(|it| found.home.is_empty() && !found.backups.contains_key(it))
-        {
+        for node in nodes.iter().filter(|it| is_right && !found.backups.contains_key(it)) {
             if let Some(link) = self.peers.get(node).and_then(|it| it.link.as_ref()) {
                 link.is_verified.store(true, SeqCst);
                 self.stream.push(Some(*node), &Change::Trust(Trust::Verified));
@@ -76,6 +76,13 @@ impl Supervisor {
                 "its copy is damaged, and cannot be withdrawn",
                 |()| "its copy is damaged",
             ));
+        }
+        if !found.conflicts.is_empty() {
+            let recorded =
+                conflict::declare(&mut self.connection, &self.placement, copy, &found.conflicts);
+            // The copy stays unverified, so the next session finds the conflict again.
+            recorded.unwrap_or_else(|failure| log::warn!("{failure}"));
+            return Err("its copies are in conflict");
         }
         for (node, paths) in &found.backups {
             paths.iter().for_each(|path| report(*node, path));

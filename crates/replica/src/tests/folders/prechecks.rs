@@ -85,7 +85,7 @@ fn a_file_that_the_home_has_lost_is_not_replaced_on_its_backup() {
         let created = tree.create(&CALLER, home.top, b"orders", 0o600, WRITABLE);
         assert_eq!(created.map(drop), Err(libc::EIO));
     });
-    assert_eq!(found.unwrap().home, [b"orders".to_vec()].into());
+    assert_eq!(found.unwrap().conflicts, [b"orders".to_vec()].into());
     let content = Vec::from_iter(listing(&copy).into_iter().skip(1).map(|it| (it.0, it.3)));
     assert_eq!(content, [("other".into(), Vec::new()), ("orders".into(), b"paid".to_vec())]);
 }

@@ -9,7 +9,9 @@ mod parking;
 use crate::context::NodeContext;
 use crate::home::Home;
 use crate::messages::{Answer, Call};
+use dvs_api::network::Scope;
 use dvs_api::protocol::{ContainerOptions, Failure};
+use dvs_api::settings::Settings;
 use dvs_api::sync::lock;
 use dvs_net::outside::neighbours::{Dial, Neighbours, address_of, number_of};
 use dvs_net::streams::Streams;
@@ -19,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{Error, Result};
 use std::net::{Ipv4Addr, TcpStream};
+use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -31,20 +34,37 @@ const MAX_ATTEMPTS: usize = 64;
 /// How long a container's home may take to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// The labels that name a container's project, for `dvs up` and for Docker Compose.
+const PROJECT_LABELS: [&str; 2] = ["dvs.project", "com.docker.compose.project"];
+
 /// Which named networks a container is in, and what it is called there.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Resident {
+    /// A local one is `NAME@HOST`.
     networks: Vec<String>,
     names: Vec<String>,
+    project: Option<String>,
+    /// See [`Settings::project_names`].
+    project_names: Vec<String>,
 }
 
 impl Resident {
-    /// None: it is in no named network.
-    pub fn of(name: &str, options: &ContainerOptions) -> Option<Resident> {
+    /// For a container of the host with this state folder. `None` if it is in no named network.
+    pub fn of(state: &Path, name: &str, options: &ContainerOptions) -> Option<Resident> {
         let names =
             options.hostname.iter().chain(&options.aliases).cloned().chain([name.to_owned()]);
-        (!options.networks.is_empty())
-            .then(|| Resident { networks: options.networks.clone(), names: names.collect() })
+        let qualify = |(name, scope): (String, Scope)| {
+            scope.map_or(name.clone(), |it| format!("{name}@{it:x}"))
+        };
+        (!options.networks.is_empty()).then(|| Resident {
+            networks: dvs_store::networks::scopes(state, options)
+                .into_iter()
+                .map(qualify)
+                .collect(),
+            names: names.collect(),
+            project: PROJECT_LABELS.iter().find_map(|it| options.label(it)).map(Into::into),
+            project_names: Settings::of(options).unwrap_or_default().project_names,
+        })
     }
 }
 
@@ -69,6 +89,8 @@ pub enum Wanted {
     At(u16, Vec<String>),
     /// Any with this number.
     Holder(u16),
+    /// Like `Called`, among the containers of this project.
+    InProject(String, Vec<String>, String),
 }
 
 /// A container that is a neighbour as long as it is there.
@@ -137,6 +159,8 @@ impl Neighbourhood {
         let resident = Resident {
             networks: spec.networks.clone(),
             names: spec.aliases.iter().chain([&service.name]).cloned().collect(),
+            project: PROJECT_LABELS.iter().find_map(|it| spec.labels.get(*it)).cloned(),
+            project_names: Vec::new(),
         };
         lock(&self.listed)
             .insert(SERVICES + u16::from(service.address), Listed { id: 0, resident, reach });
@@ -171,10 +195,14 @@ impl Neighbourhood {
         lock(&self.listed).iter().find_map(|(number, Listed { resident, reach, .. })| {
             let shares =
                 |networks: &[String]| networks.iter().any(|it| resident.networks.contains(it));
+            let is_called =
+                |name: &str| resident.names.iter().any(|it| it.eq_ignore_ascii_case(name));
             let fits = match wanted {
-                Wanted::Called(name, networks) => {
-                    shares(networks)
-                        && resident.names.iter().any(|it| it.eq_ignore_ascii_case(name))
+                Wanted::Called(name, networks) => shares(networks) && is_called(name),
+                Wanted::InProject(name, networks, project) => {
+                    resident.project.as_ref() == Some(project)
+                        && shares(networks)
+                        && is_called(name)
                 }
                 Wanted::At(its, networks) => its == number && shares(networks),
                 Wanted::Holder(its) => its == number,
@@ -201,8 +229,17 @@ impl Seen {
 
 impl Neighbours for Seen {
     fn find(&self, name: &str) -> Option<Ipv4Addr> {
-        let wanted = Wanted::Called(name.to_owned(), self.networks());
-        self.all.find_here(&wanted).or_else(|| self.all.find_elsewhere(&wanted))
+        let own = lock(&self.all.listed).get(&self.own)?.resident.clone();
+        let find =
+            |wanted| self.all.find_here(&wanted).or_else(|| self.all.find_elsewhere(&wanted));
+        let found = own
+            .project
+            .and_then(|it| find(Wanted::InProject(name.into(), own.networks.clone(), it)));
+        // While an entry of its own project is down, another project's must not stand in for it.
+        if found.is_some() || own.project_names.iter().any(|it| it.eq_ignore_ascii_case(name)) {
+            return found;
+        }
+        find(Wanted::Called(name.into(), own.networks))
     }
 
     fn connect(&self, dial: Dial) -> Result<TcpStream> {

@@ -131,6 +131,16 @@ impl Invalidator for Kernel {
         self.inode(inode, -1);
     }
 
+    fn refresh(&self, inode: InodeId) {
+        self.attributes(inode);
+        let Some(session) = self.session.upgrade() else { return };
+        let Ok(root) = session.inode(ROOT_ID) else { return };
+        let paths = session.nodes.lock().unwrap().dentries.paths(root, inode);
+        for path in paths.into_iter().chain((inode == root).then(Vec::new)) {
+            session.hooks.look_up(&[b"/".as_slice(), &path].concat());
+        }
+    }
+
     fn content(&self, inode: InodeId) {
         let Some(session) = self.session.upgrade() else { return };
         let began = session.nodes.lock().unwrap().of(inode).map(|node| node.tail.begin());

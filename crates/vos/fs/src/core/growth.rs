@@ -36,7 +36,7 @@ pub(super) struct Readers(HashMap<InodeId, Vec<Reader>>);
 fn resized(subject: &Subject, done: &Done) -> Option<(InodeId, u64)> {
     let attributes = match (subject, done) {
         (Subject::Write(inode), Done::Wrote(wrote)) => return Some((*inode, wrote.size)),
-        (Subject::Write(_) | Subject::Change(_, true), Done::Found(found)) => found.attributes,
+        (Subject::Write(_) | Subject::Change(_, true, _), Done::Found(found)) => found.attributes,
         (_, Done::Opened(opened)) if !opened.effects.is_empty() => opened.found.attributes,
         _ => return None,
     };

@@ -491,9 +491,12 @@ impl Core {
         let mut recalls = self.recall(now, ticket, running.client, (&stale, size), out);
         if self.watching.any() {
             // What is written back is not waited for: it could be asked for by who is told. Its closing is.
-            let waits = !is_step && !matches!(running.subject, Subject::Change(_, true));
+            let waits = !is_step && !matches!(running.subject, Subject::Change(_, true, _));
             let numbers = self.tell(now, (ticket, waits), running.client, changes, &recalls);
             recalls.extend(numbers);
+        }
+        if let (Subject::Change(inode, _, true), Ok(_)) = (&running.subject, &result) {
+            recalls.extend(self.announce_owner(now, ticket, (running.client, *inode), out));
         }
         let (since, looks) = (now, 0);
         let waiting = Waiting { running, result, directories, dirty, recalls, since, looks };

@@ -369,7 +369,7 @@ impl Core {
                 Outcome::Entry(self.entry(now, waiting, *parent, name, looked))
             }
             (Subject::Look(_) | Subject::Change(..), Done::Found(found)) => {
-                if let Subject::Change(inode, _) = subject {
+                if let Subject::Change(inode, _, _) = subject {
                     self.interests.own_change(client, *inode, (&found.attributes).into());
                 }
                 let own = matches!(subject, Subject::Change(..));

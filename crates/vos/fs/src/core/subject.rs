@@ -12,8 +12,8 @@ pub enum Subject {
     Lookup(InodeId, Vec<u8>),
     /// Attributes are asked for.
     Look(InodeId),
-    /// Attributes are changed; content too?
-    Change(InodeId, bool),
+    /// Attributes are changed; content too? The owner or group too?
+    Change(InodeId, bool, bool),
     /// A name is made.
     Make(InodeId, Vec<u8>),
     /// A second name is made.
@@ -52,10 +52,12 @@ impl Subject {
             Operation::Hello { .. } => Subject::Root,
             Operation::Lookup { parent, name } => Subject::Lookup(*parent, name.clone()),
             Operation::GetAttributes { inode } => Subject::Look(*inode),
-            Operation::SetAttributes { inode, changes, .. } => {
-                Subject::Change(*inode, changes.size.is_some())
-            }
-            Operation::WriteBack { inode, .. } => Subject::Change(*inode, true),
+            Operation::SetAttributes { inode, changes, .. } => Subject::Change(
+                *inode,
+                changes.size.is_some(),
+                changes.uid.or(changes.gid).is_some(),
+            ),
+            Operation::WriteBack { inode, .. } => Subject::Change(*inode, true, false),
             Operation::MakeNode { parent, name, .. }
             | Operation::MakeDirectory { parent, name, .. }
             | Operation::MakeSymbolicLink { parent, name, .. } => {
@@ -87,7 +89,7 @@ impl Subject {
             Operation::SetXattr { inode, .. } | Operation::RemoveXattr { inode, .. } => {
                 Subject::ChangeXattr(*inode)
             }
-            Operation::Backdate { inode, .. } => Subject::Change(*inode, false),
+            Operation::Backdate { inode, .. } => Subject::Change(*inode, false, false),
             Operation::LeaseDirectory { inode } => Subject::Lease(*inode),
             Operation::Delegate { inode, handle } => Subject::Delegate(*inode, *handle),
             _ => Subject::Other,
@@ -136,7 +138,7 @@ impl Subject {
         match self {
             Subject::Lookup(inode, _)
             | Subject::Look(inode)
-            | Subject::Change(inode, _)
+            | Subject::Change(inode, _, _)
             | Subject::ReadDirectory(inode, _)
             | Subject::ChangeXattr(inode) => *inode == directory,
             _ => self.changed_directories().contains(&Some(directory)),
@@ -153,8 +155,10 @@ impl Subject {
     #[must_use]
     pub fn stale(&self, effects: &[Effect], renamed: Option<&Renamed>) -> Vec<Stale> {
         let mut stale = match self {
-            Subject::Change(inode, true) | Subject::Write(inode) => vec![Stale::Content(*inode)],
-            Subject::Change(inode, false) | Subject::ChangeXattr(inode) | Subject::Lease(inode) => {
+            Subject::Change(inode, true, _) | Subject::Write(inode) => vec![Stale::Content(*inode)],
+            Subject::Change(inode, false, _)
+            | Subject::ChangeXattr(inode)
+            | Subject::Lease(inode) => {
                 vec![Stale::Attributes(*inode)]
             }
             Subject::Make(parent, name)
@@ -204,7 +208,7 @@ impl Subject {
             (Subject::Rename(parent, _, new_parent, _), Stale::Name(directory, _)) => {
                 parent == directory || new_parent == directory
             }
-            (Subject::Write(inode) | Subject::Change(inode, _), Stale::Content(file)) => {
+            (Subject::Write(inode) | Subject::Change(inode, _, _), Stale::Content(file)) => {
                 inode == file
             }
             _ => false,

@@ -4,7 +4,7 @@
 
 use super::interest::Instant;
 use super::{Command, Core, Done, Recall, Running, Subject, Ticket, Waiting, watching};
-use crate::messages::{Change, ClientId, Notice, Outcome, Stale, Watched};
+use crate::messages::{Change, ClientId, InodeId, Notice, Outcome, Stale, Watched};
 use std::collections::BTreeSet;
 
 impl Core {
@@ -77,6 +77,28 @@ impl Core {
         let recall = Recall { client, items, needs_lock, due, fence, ticket };
         self.recalls.insert(self.next_recall, recall);
         self.next_recall
+    }
+
+    /// Tells the other clients whose kernels may have an object that it has a new owner. Returns the numbers by which
+    /// they confirm that.
+    ///
+    /// A recall is not enough: a kernel checks `chmod`, `utimes` and sticky directories against the owner that it saw last,
+    /// even if its attributes have expired.
+    pub(super) fn announce_owner(
+        &mut self,
+        now: Instant,
+        ticket: Ticket,
+        (by, inode): (ClientId, InodeId),
+        out: &mut Vec<Command>,
+    ) -> Vec<u64> {
+        let holders = self.sessions.iter().filter(|(_, it)| it.references.contains_key(&inode));
+        let others = Vec::from_iter(holders.map(|it| *it.0).filter(|it| *it != by));
+        let announce = |client| {
+            let number = self.await_telling(now, ticket, client, Vec::new());
+            out.push(Command::Notify(client, Notice::OwnerChanged { number, inode }));
+            number
+        };
+        others.into_iter().map(announce).collect()
     }
 
     /// Answers when all others that watch have been told of everything until now.

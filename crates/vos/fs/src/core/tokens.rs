@@ -86,7 +86,7 @@ impl Tokens {
 /// The file whose content an operation changes, other than by writing back a delegation.
 fn changed_file(subject: &Subject) -> Option<InodeId> {
     match *subject {
-        Subject::Write(inode) | Subject::Change(inode, true) => Some(inode),
+        Subject::Write(inode) | Subject::Change(inode, true, _) => Some(inode),
         Subject::Open(inode, flags) if flags & libc::O_TRUNC.cast_unsigned() != 0 => Some(inode),
         _ => None,
     }

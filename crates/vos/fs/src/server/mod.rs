@@ -20,6 +20,7 @@ use crate::tree::{Caller, HostFile, Outside, Tree};
 use dvs_journal::Journal;
 use dvs_pool::{Limits, Pool};
 use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -487,16 +488,32 @@ fn watch(shared: &Arc<Shared>, pool: &Pool) {
     }
 }
 
+/// The milliseconds between two searches for the host's changes to the image.
+const UPGRADES_EVERY: u64 = 1000;
+
+/// Recalls what the host has changed in the image. Returns when to look again.
+fn recall_upgrades(shared: &Arc<Shared>, pool: &Pool) -> u64 {
+    let began = shared.clock.monotonic();
+    let Some(outside) = shared.tree.image_changes() else { return u64::MAX };
+    let cost = shared.clock.monotonic() - began;
+    if outside != Outside::default() {
+        step(shared, pool, Event::Outside(outside));
+    }
+    // With very many known directories, the search still takes only a hundredth of the time.
+    began + UPGRADES_EVERY.max(100 * cost)
+}
+
 /// The timer's thread: gives the core its ticks when one is due.
 fn keep_time(shared: &Arc<Shared>, pool: &Pool) {
     /// Every so many milliseconds what is over is swept out, and idle files are closed.
     const TIDY_EVERY: u64 = 15_000;
     let closer = Arc::new(Arc::clone(&shared.tree));
     let mut tidy = shared.clock.monotonic() + TIDY_EVERY;
+    let upgrades = Arc::new(AtomicU64::new(shared.clock.monotonic() + UPGRADES_EVERY));
     let mut timer = lock(&shared.timer);
     while !timer.ended {
         let now = shared.clock.monotonic();
-        let due = timer.due.map_or(tidy, |due| due.min(tidy));
+        let due = timer.due.map_or(tidy, |due| due.min(tidy)).min(upgrades.load(Relaxed));
         if due > now {
             let waited = shared.timer_changed.wait_timeout(timer, Duration::from_millis(due - now));
             timer = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -504,6 +521,13 @@ fn keep_time(shared: &Arc<Shared>, pool: &Pool) {
         }
         drop(timer);
         step(shared, pool, Event::Tick);
+        if upgrades.load(Relaxed) <= now {
+            upgrades.store(now + UPGRADES_EVERY, Relaxed);
+            if Arc::strong_count(&upgrades) == 1 {
+                let (shared, own, next) = (Arc::clone(shared), pool.clone(), Arc::clone(&upgrades));
+                let _ = pool.run(move || next.store(recall_upgrades(&shared, &own), Relaxed));
+            }
+        }
         if tidy <= now {
             tidy = now + TIDY_EVERY;
             // Not here, and one at a time: a file system of the host may hang.

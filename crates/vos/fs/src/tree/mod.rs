@@ -409,6 +409,10 @@ pub trait Tree: Send + Sync {
     fn await_outside_changes(&self) -> Option<Outside> {
         self.outside_changes()
     }
+    /// What the host has changed in the image since the last call. `None` if the image never changes.
+    fn image_changes(&self) -> Option<Outside> {
+        None
+    }
     /// The outside changes that nobody has taken yet, and the current state of these leases. Does not wait.
     fn revalidate(&self, _leases: &[Stale]) -> Outside {
         Outside::default()

@@ -83,7 +83,7 @@ impl Personality {
     /// Asks the balancer to return a process that is about to be placed if it runs slowly. False if it could not.
     pub(crate) fn begin_trial(&self, process: u32, pid: u32) -> bool {
         let Some(home) = self.placement.lock().unwrap().server() else { return false };
-        if self.config.policy != Policy::Load || self.check_tmpfs(process, true).is_err() {
+        if self.config.policy != Policy::Load || self.check_tmpfs(process).is_err() {
             false
         } else if home == self.config.node {
             self.accept_trial(home, pid)

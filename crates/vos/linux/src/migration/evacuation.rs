@@ -92,7 +92,7 @@ impl Personality {
         home: u16,
     ) -> Result<(), Refusal> {
         let process = self.process_of(pid).map_err(|_| Refusal::NoProcess)?;
-        self.check_tmpfs(process, false)?;
+        self.check_tmpfs(process)?;
         let body = self.bodies.lock().unwrap().by_pid(pid).map(|body| body.key);
         let (route, to) = match body {
             Some(key) => (Route::Return(key), key.home),

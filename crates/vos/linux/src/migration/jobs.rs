@@ -189,7 +189,7 @@ impl Personality {
             let _leaving = Leaving::new(self, process)?;
             return if tree { self.gather(job, process) } else { Ok(()) };
         }
-        self.check_tmpfs(process, false)?;
+        self.check_tmpfs(process)?;
         self.bridge_fifos(process)?;
         let (route, next) = body.map_or((Route::Depart, to), |key| (Route::Return(key), key.home));
         self.run_attempts(job, process, route, next, tree)?;

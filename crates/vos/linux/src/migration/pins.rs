@@ -44,7 +44,7 @@ impl Personality {
             return Err(Refusal::Failed("it is already being migrated".into()));
         }
         // A file may be created there at any time.
-        self.check_tmpfs(process, true)?;
+        self.check_tmpfs(process)?;
         let reason = match self.pin_of(process).map_err(|_| Refusal::NoProcess)? {
             Some(reason) => reason.to_string(),
             None if has_open_directory(process) => WALKS_TREE.into(),

@@ -2,8 +2,7 @@
 
 use super::Refusal;
 use crate::Personality;
-use dvs_sys::{guest_file, hostfile};
-use std::os::fd::AsFd;
+use dvs_sys::guest_file;
 
 /// The mount points of the writable tmpfs mounts that the user has asked for.
 pub(super) fn mount_points(mountinfo: &[u8]) -> Vec<Vec<u8>> {
@@ -34,20 +33,13 @@ fn unescape(path: &[u8]) -> Vec<u8> {
 }
 
 impl Personality {
-    /// Refuses a process whose node has files in a tmpfs. With `even_if_empty`, any tmpfs is a reason.
-    pub(crate) fn check_tmpfs(&self, process: u32, even_if_empty: bool) -> Result<(), Refusal> {
-        let is_empty = |path: &[u8]| {
-            let root = self.launcher.open(path, libc::O_PATH).ok();
-            let usage = root.and_then(|root| hostfile::file_system(root.as_fd()).ok());
-            usage.is_some_and(|it| it.files.saturating_sub(it.files_free) == 1)
-        };
+    /// Refuses a process that has a writable tmpfs. An empty one counts, since it may be filled on either node.
+    pub(crate) fn check_tmpfs(&self, process: u32) -> Result<(), Refusal> {
         let mounts = mount_points(&guest_file::read(process, "mountinfo").unwrap_or_default());
-        let Some(path) = mounts.iter().find(|path| even_if_empty || !is_empty(path)) else {
-            return Ok(());
-        };
+        let Some(path) = mounts.first() else { return Ok(()) };
         let path = String::from_utf8_lossy(path);
         let reason = format!(
-            "it may need the files in the tmpfs {}, which only its node has; remove them, or use a volume",
+            "it may need the files in the tmpfs {}, which only its node has; move the whole container, or use a volume",
             path.escape_debug()
         );
         self.migrations.note_result(process, Err(reason.clone()));

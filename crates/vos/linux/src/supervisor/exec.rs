@@ -51,10 +51,20 @@ pub(crate) fn is_dying(thread: u32) -> bool {
 }
 
 impl Personality {
+    /// Places no program from now on. On another node it would see another, empty tmpfs.
+    pub fn keep_programs_with_tmpfs(&self) {
+        self.has_tmpfs.get_or_init(|| ());
+    }
+
     /// Decides what can be decided without reading anything of the caller.
     pub(crate) fn exec_at_once(self: &Arc<Self>, call: &Notification) -> bool {
         if self.bodies.lock().unwrap().is_body(call.pid) {
             self.counters.stayed(call.pid, Reason::Placed);
+            let _ = self.listener.proceed(call.id);
+            return true;
+        }
+        if self.has_tmpfs.get().is_some() {
+            self.counters.stayed(call.pid, Reason::Tmpfs);
             let _ = self.listener.proceed(call.id);
             return true;
         }

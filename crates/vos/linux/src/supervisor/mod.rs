@@ -167,6 +167,8 @@ pub struct Personality {
     pub(crate) placement: Mutex<dvs_pm::placement::Placement>,
     ranks: OnceLock<ranks::Ranks>,
     retries: OnceLock<retry::Retries>,
+    /// Set if no program is placed, because the container has a writable tmpfs.
+    has_tmpfs: OnceLock<()>,
     make_unseekable: OnceLock<passed_files::MakeUnseekable>,
     pub(crate) blocks: Mutex<dvs_pm::blocks::PidBlocks>,
     /// With `blocks`: a block is leased, or the personality stops.
@@ -278,6 +280,7 @@ impl Personality {
             blocks_changed: Condvar::new(),
             ranks: OnceLock::new(),
             retries: OnceLock::new(),
+            has_tmpfs: OnceLock::new(),
             make_unseekable: OnceLock::new(),
             uses_dev_shm: AtomicBool::new(false),
             objects: Mutex::default(),

@@ -949,14 +949,6 @@ def a_read_that_waits_during_the_pre_copy_keeps_its_data():
     wait()
 
 
-@check
-def files_in_a_tmpfs_keep_a_process_on_its_node():
-    open('/scratch/file', 'w').close()
-    refused('the tmpfs /scratch')
-    os.unlink('/scratch/file')
-    move()
-
-
 # The container keeps its processes together for a while after System V IPC, so that check comes last.
 for one in sorted(CHECKS, key=lambda it: 'system_v' in it.__name__):
     if not sys.argv[1:] or sys.argv[1] in one.__name__:

@@ -292,7 +292,8 @@ def descriptors_keep_their_inode_and_device_numbers():
     sockets = [listener, *socket.socketpair(), socket.create_server(('127.0.0.1', 0))]
     deleted = [tempfile.TemporaryFile(dir=top) for top in ('/tmp', '/dev/shm')]
     files = [1, 2, *os.pipe(), os.memfd_create('object'), os.eventfd(0), *os.openpty(), listener.getsockname()]
-    files += [it.fileno() for it in sockets + deleted] + ['/dev', '/dev/pts', '/proc', '/scratch']
+    files += [it.fileno() for it in sockets + deleted] + ['/dev', '/dev/pts', '/proc']
+    files += ['/scratch'] if set(ROUTE) == {'checkpoint'} else []
     before = list(map(identity, files))
     for _ in travel():
         same(list(map(identity, files)), before)

@@ -60,6 +60,7 @@ pub(crate) mod tests;
 mod twice;
 mod union;
 mod unmovable;
+mod upgrades;
 mod walk;
 mod watch;
 mod whiteouts;
@@ -166,6 +167,8 @@ pub struct HostTree {
     room: Mutex<HashMap<usize, (std::time::Instant, bool)>>,
     /// Folders of the host that are watched.
     watches: watch::Watches,
+    /// When [`upgrades`] were last looked for, in nanoseconds since 1970.
+    upgrades_seen: std::sync::atomic::AtomicI64,
     host_locks: locking::HostLocks,
     /// What is told of them to those who watch them, too.
     news: news::News,
@@ -473,6 +476,10 @@ impl Tree for HostTree {
 
     fn await_outside_changes(&self) -> Option<Outside> {
         self.await_changes().map(|()| Outside::default())
+    }
+
+    fn image_changes(&self) -> Option<Outside> {
+        self.find_upgrades()
     }
 
     fn revalidate(&self, leases: &[Stale]) -> Outside {

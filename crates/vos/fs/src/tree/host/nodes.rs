@@ -18,6 +18,8 @@ use std::sync::{Arc, Weak};
 
 /// Most cached descriptors, while there is no [`Shortage`]; the least recently used are closed.
 pub(super) const MAX_CACHED: usize = 2048;
+/// Most files of the host's root whose descriptors are retained beyond that.
+const MAX_RETAINED: usize = 8192;
 /// Most numbers that are remembered for objects that nobody refers to.
 const MAX_NUMBERS: usize = 1 << 21;
 
@@ -177,11 +179,18 @@ pub(super) struct Table {
     dead: Vec<Dead>,
     /// Records with descriptors, in the order in which they will be looked at.
     cached: VecDeque<u64>,
+    /// Files of the image that keep their descriptors, because the host may replace them while a program has them open
+    /// or mapped. Clients open them without the server. `None` unless the image is the host's root.
+    retained: Option<HashSet<u64>>,
     /// Objects that have changed since that was last asked, where somebody asks.
     changed: Option<Vec<u64>>,
 }
 
 impl Table {
+    pub(super) fn new(has_host_root: bool) -> Table {
+        Table { retained: has_host_root.then(HashSet::new), ..Table::default() }
+    }
+
     pub(super) fn get(&self, inode: InodeId) -> Result<&Record, i32> {
         self.records.get(&inode.number).filter(|_| inode.generation == 0).ok_or(libc::ESTALE)
     }
@@ -616,6 +625,9 @@ impl Table {
         }
         // The clock algorithm: what was used since the last round gets another one.
         let most = if is_short { self.cached.len().min(MAX_CACHED) / 2 } else { MAX_CACHED };
+        for number in self.retained.iter_mut().filter(|_| is_short).flat_map(HashSet::drain) {
+            self.cached.push_front(number);
+        }
         let mut looks = 2 * self.cached.len().min(MAX_CACHED);
         while self.cached.len() > most && looks > 0 {
             looks -= 1;
@@ -625,6 +637,12 @@ impl Table {
             if record.pinned > 0 || record.used || oldest == number {
                 record.used = false;
                 self.cached.push_back(oldest);
+            } else if let Some(retained) =
+                self.retained.as_mut().filter(|it| !is_short && it.len() < MAX_RETAINED)
+                && (record.region, record.kind, record.side())
+                    == (super::places::REGION, libc::S_IFREG, Side::Lower)
+            {
+                retained.insert(oldest);
             } else {
                 record.upper_fd = None;
                 record.lower_fd = None;
@@ -676,6 +694,7 @@ impl Table {
                 return;
             }
             let Some(record) = self.records.remove(&number) else { return };
+            self.retained.as_mut().map(|it| it.remove(&number));
             self.note(number);
             let keys = [record.upper, record.lower.as_ref().map(|lower| lower.key)];
             for key in keys.into_iter().flatten() {

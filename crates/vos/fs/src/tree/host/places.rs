@@ -45,7 +45,7 @@ pub(super) struct Places {
     /// What stands for a directory where a descriptor is needed; nobody looks into it. Links are made in it.
     directory: Arc<OwnedFd>,
     /// When the tree was opened.
-    made: (i64, u32),
+    pub(super) made: (i64, u32),
 }
 
 /// A place's key: the same whenever it is made. (FNV-1a, Fowler, Noll, Vo.)
