@@ -60,15 +60,16 @@ def bad_bodies_are_refused() -> None:
 
 
 def stalled_clients_hold_up_nobody() -> None:
-    start("flood", "read line; head -c 30000000 /dev/zero", OpenStdin=True)
+    small_log = {"LogConfig": {"Type": "json-file", "Config": {"max-size": "4m"}}}
+    start("flood", "read line; head -c 30000000 /dev/zero", OpenStdin=True, HostConfig=small_log)
     head, upload = connect(), connect()
     head.sendall(b"GET /info HT")
     upload.sendall(b"POST /build HTTP/1.1\r\nContent-Length: 9999\r\n\r\npart")
     with head, upload, upgrade("/containers/flood/attach?stream=1&stdin=1&stdout=1") as reader:
         reader.sendall(b"go\n")
         assert call("POST", "/containers/flood/wait") == (200, {"StatusCode": 0})
-        # This client came after the start, so it has missed output. It must learn that.
-        assert reader.makefile("rb").read().endswith(b"this client read too slowly\n")
+        # This client came after the start, so the log has dropped output before it was read. It must learn that.
+        assert b"rotated away before it was read" in reader.makefile("rb").read()[-200:]
     assert call("DELETE", "/containers/flood")[0] == 204
 
 

@@ -32,6 +32,7 @@ prints 'host 2' ask 2
 docker_on 2 stop shop-db >/dev/null
 says 1 'bad address' ask 2
 prints 'host 1' ask 1
+says 125 'network shop ends at this host' on 1 service create --name web --network shop --pull never --image base -- sleep 1000
 
 echo '== a build obeys each ignore file'
 for file in Dockerfile.dockerignore .dockerignore .containerignore; do

@@ -349,6 +349,8 @@ pub fn unlink_at(directory: BorrowedFd<'_>, name: &CStr, directory_wanted: bool)
 
 /// Renames (`renameat2`, flags `RENAME_NOREPLACE`, `RENAME_EXCHANGE`).
 ///
+/// NFS has no flags, so there `RENAME_NOREPLACE` is a check before the rename.
+///
 /// # Errors
 /// As `renameat2(2)`.
 pub fn rename_at(
@@ -368,7 +370,18 @@ pub fn rename_at(
             flags,
         )
     };
-    check("renameat2", i64::from(done)).map(drop)
+    match check("renameat2", i64::from(done)) {
+        Err(error) if error.errno == libc::EINVAL && flags == libc::RENAME_NOREPLACE => {
+            match status_at(new_directory, new_name) {
+                Ok(_) => Err(SysError::new("renameat2", libc::EEXIST)),
+                Err(error) if error.errno == libc::ENOENT => {
+                    rename_at(directory, name, new_directory, new_name, 0)
+                }
+                Err(error) => Err(error),
+            }
+        }
+        result => result.map(drop),
+    }
 }
 
 /// Target of a symbolic link that an `O_PATH` descriptor names.

@@ -13,6 +13,11 @@ fn commands_are_stored_in_the_folder_of_one_machine() {
 }
 
 #[test]
+fn two_machines_share_a_home_folder_without_rename_flags() {
+    scenario(&["../losses/home", "rootless"]);
+}
+
+#[test]
 fn nodes_share_settings_files_and_owners() {
     scenario(&["../losses/sharing"]);
 }

@@ -24,7 +24,7 @@ use dvs_api::manage::{
 };
 use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions};
 use dvs_api::settings::Settings;
-use dvs_fs::tree::host::HostTree;
+use dvs_fs::tree::host::{HostTree, check_support};
 use dvs_runtime::handle::Program;
 use dvs_store::config::DaemonConfig;
 use dvs_store::folders::{fresh_number, private_folder, remove_tree};
@@ -460,10 +460,13 @@ impl Registry {
             stopped: start == Start::Later,
             ending: None,
         };
-        let made = record.save(&folder).and_then(|()| {
-            self.open_log(&folder, &record)
-                .map_err(|error| Failure::new(format!("{}: {}", folder.display(), reason(&error))))
-        });
+        let made = check_file_system(&folder, &record)
+            .and_then(|()| record.save(&folder))
+            .and_then(|()| {
+                self.open_log(&folder, &record).map_err(|error| {
+                    Failure::new(format!("{}: {}", folder.display(), reason(&error)))
+                })
+            });
         match made {
             Ok(output) => {
                 let entry = Arc::new(Entry::new(&self.state, folder, record, output));
@@ -620,4 +623,13 @@ impl Entry {
 
 fn seconds() -> u64 {
     u64::try_from(clock::real() / 1_000_000_000).unwrap_or(0)
+}
+
+/// Refuses a container whose files would be lost at its first stop, as on NFS.
+fn check_file_system(folder: &Path, record: &Record) -> Result<(), Failure> {
+    let runs_once = record.detached.remove_at_end || record.options.service_replica().is_some();
+    if runs_once || Settings::of(&record.options)?.read_only {
+        return Ok(());
+    }
+    check_support(folder).map_err(|error| Failure::new(error.to_string()))
 }

@@ -202,6 +202,13 @@ impl Engine {
         if Settings::of(options)?.copies.is_some() {
             return refuse("replicas have no copies; keep the data in a replicated volume");
         }
+        if let Some(network) =
+            options.networks.iter().find(|it| dvs_store::networks::is_local(state, it))
+        {
+            return refuse(&format!(
+                "network {network} ends at this host, but replicas run on any; make one for the cluster with dvs network create"
+            ));
+        }
         let too_large = crate::secrets::check_size(
             &Settings::of(options)?.secrets,
             crate::secrets::MAX_REPLICATED,

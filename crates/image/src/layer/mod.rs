@@ -48,7 +48,10 @@ pub fn set_owner(fd: BorrowedFd<'_>, (uid, gid): (u32, u32), mode: u32) -> io::R
     }
     match mode & libc::S_IFMT {
         libc::S_IFLNK => Ok(()),
-        libc::S_IFREG | libc::S_IFDIR if !is_root => stored::set_owner(fd, uid, gid, mode),
+        libc::S_IFREG | libc::S_IFDIR if !is_root => stored::set_owner(fd, uid, gid, mode).map_err(|error| match error.kind() {
+    io::ErrorKind::Unsupported => io::Error::other("the state folder's file system has no user attributes, which store the owners of files; set DVS_STATE_DIR to a folder on a local disk"),
+    _ => error,
+}),
         _ => Ok(hostfile::set_mode(fd, mode)?),
     }
 }

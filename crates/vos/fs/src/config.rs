@@ -201,7 +201,7 @@ pub enum ConfigError {
     },
     /// The file system of a folder cannot keep a tree.
     #[error(
-        "the file system of {path} has no user attributes or whiteouts, which a container's persistent files need; put the state folder on ext4, xfs, btrfs or a recent tmpfs",
+        "the file system of {path} has no user attributes or whiteouts, so it cannot keep a container's files; set DVS_STATE_DIR to a folder on a local disk, or run the container with --rm",
         path = .0.display()
     )]
     CannotKeep(PathBuf),

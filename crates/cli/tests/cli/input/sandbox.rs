@@ -76,7 +76,7 @@ fn a_read_only_root_leaves_mounts_writable() {
             ". /tmp /dev/shm /anonymous"
         );
     }
-    assert_eq!(user.ok("grep -c . warnings; grep -o 'each node' warnings"), "1 each node");
+    assert_eq!(user.ok("grep -c . warnings; grep -o 'on the home' warnings"), "1 on the home");
     let changes = "rm /etc/passwd; mv /etc/group /etc/x; chmod 700 /etc; mkdir /x; ln -s a /y; echo >>/etc/hosts";
     assert_eq!(
         user.ok(&format!("dvs run --read-only sh -c '{changes}' 2>&1 | grep -c Read-only")),

@@ -74,11 +74,13 @@ pub(super) fn begin(
     }
 }
 
-/// Whether the file system has what marks need.
+/// Checks in an empty folder that its file system has what marks need.
 ///
 /// # Errors
-/// It has not.
-pub(super) fn check_support(config: &TreeConfig, work: BorrowedFd<'_>) -> Result<(), ConfigError> {
+/// It has not, or the disk refuses.
+pub fn check_support(folder: &Path) -> Result<(), ConfigError> {
+    let work = std::fs::File::open(folder).map_err(|error| failed(folder, error))?;
+    let work = work.as_fd();
     let try_all = || -> Result<(), dvs_sys::error::SysError> {
         let (file, moved) = (c"try-file", c"try-moved");
         let made = hostfile::create_at(work, file, libc::O_RDWR, 0o600)?;
@@ -93,7 +95,10 @@ pub(super) fn check_support(config: &TreeConfig, work: BorrowedFd<'_>) -> Result
     if tried.is_err() {
         let _ = recover::empty(work);
     }
-    tried.map_err(|_| ConfigError::CannotKeep(config.upper.clone()))
+    tried.map_err(|error| match error.errno {
+        libc::EOPNOTSUPP | libc::EINVAL | libc::EPERM => ConfigError::CannotKeep(folder.into()),
+        _ => failed(folder, error.into()),
+    })
 }
 
 /// The layout is complete.

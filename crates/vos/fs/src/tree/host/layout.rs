@@ -296,7 +296,7 @@ impl HostTree {
         };
         // A tree that exists has shown it. Its caller would take a failure for a reason to begin another one.
         if config.kept && !again {
-            kept::check_support(config, tree.work.as_fd())?;
+            kept::check_support(&config.upper.join("work"))?;
         }
         let (region, root) = ((region, libc::S_IFDIR), Some(Arc::new(root)));
         tree.add_region(region, root, Some(ROOT.number), None, again).map_err(failed)?;

@@ -79,6 +79,7 @@ use attributes::Override;
 use checksums::Checksums;
 use files::OpenFile;
 pub use hidden::{is_hidden_on_host, is_private_place};
+pub use kept::check_support;
 use layers::Layers;
 use mirror::{Edit, Intent, Mirror, Mirrors};
 use nodes::{Key, Lower, Table};

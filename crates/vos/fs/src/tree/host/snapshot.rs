@@ -139,8 +139,8 @@ pub fn adopt(config: &TreeConfig) -> std::result::Result<(), ConfigError> {
         return Ok(());
     }
     let (work, failed) = (config.upper.join("work"), |error| kept::failed(&config.upper, error));
-    let work = fs::create_dir_all(&work).and_then(|()| File::open(&work)).map_err(failed)?;
-    kept::check_support(config, work.as_fd())?;
+    fs::create_dir_all(&work).map_err(failed)?;
+    kept::check_support(&work)?;
     kept::finish(config)?;
     File::open(&config.upper).and_then(|folder| folder.sync_all()).map_err(failed)
 }
