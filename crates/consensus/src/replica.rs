@@ -10,6 +10,7 @@ use crate::witness::Witness;
 use crate::{Machine, Proposal, ReplicaId, RequestId, Store, Types};
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::{
     ChangeMembers, Config, EmptyNode, Instant, Raft, RaftMetrics, ReadPolicy, SnapshotPolicy,
 };
@@ -24,6 +25,10 @@ const HEARTBEAT_MILLISECONDS: u64 = 100;
 const ELECTION_MILLISECONDS: (u64, u64) = (160, 260);
 /// A replica that has not acknowledged anything for this long counts as unresponsive.
 const UNRESPONSIVE: Duration = Duration::from_millis(500);
+/// A leader without a majority's answer for this long has lost it. Overloaded hosts can take a second to answer.
+const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long such a leader is silent before it tries again.
+const QUIET_PERIOD: Duration = Duration::from_millis(3 * ELECTION_MILLISECONDS.1);
 /// Most entries by which a replica may lag and still count as responsive.
 const MAX_LAG: u64 = 4096;
 /// The longest extra wait between failed elections.
@@ -64,8 +69,6 @@ impl Replica {
             election_timeout_min: ELECTION_MILLISECONDS.0,
             election_timeout_max: ELECTION_MILLISECONDS.1,
             enable_pre_vote: Some(true),
-            // A leader that can send but not receive must let the others elect a new one.
-            quorum_loss_probe_interval: Some(3 * ELECTION_MILLISECONDS.1),
             // `run` compacts by size.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 128,
@@ -107,6 +110,7 @@ impl Replica {
                 biased;
                 error = self.witness.run() => return error,
                 () = self.compact() => {}
+                () = self.yield_without_quorum() => {}
                 () = self.follow_elections(on_leader) => {}
             }
             let fatal = self.raft.is_initialized().await.err();
@@ -131,6 +135,24 @@ impl Replica {
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
+        }
+    }
+
+    /// Pauses the heartbeats of a leader that has lost its majority. The followers that still hear it would otherwise
+    /// refuse to vote. openraft's own pause begins after the election timeout, which one slow round trip exceeds.
+    async fn yield_without_quorum(&self) {
+        let (mut roles, mut since) = (self.raft.server_metrics(), std::time::Instant::now());
+        loop {
+            let leads = roles.borrow_and_update().state.is_leader();
+            let is_quiet =
+                leads && since.elapsed() > QUORUM_TIMEOUT && self.leading_term().is_none();
+            self.raft.runtime_config().heartbeat(!is_quiet);
+            let wait = if is_quiet { QUIET_PERIOD } else { UNRESPONSIVE / 2 };
+            tokio::select! {
+                changed = roles.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(wait), if leads => if !is_quiet { continue },
+            }
+            since = std::time::Instant::now();
         }
     }
 
@@ -201,7 +223,7 @@ impl Replica {
         self.with_metrics(|metrics| {
             let is_alone = metrics.membership_config.voter_ids().eq([metrics.id]);
             let has_quorum = is_alone
-                || metrics.last_quorum_acked.is_some_and(|time| time.elapsed() < UNRESPONSIVE);
+                || metrics.last_quorum_acked.is_some_and(|time| time.elapsed() < QUORUM_TIMEOUT);
             let leads = metrics.state.is_leader() && has_quorum && self.witness.is_active();
             leads.then_some(metrics.current_term)
         })
@@ -210,7 +232,9 @@ impl Replica {
     /// Confirms the leadership with a majority and waits until all committed entries are applied. Returns the term.
     pub fn read_barrier(&self) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async {
-            let read = self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.ok()?;
+            let option =
+                LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(QUORUM_TIMEOUT);
+            let read = self.raft.ensure_linearizable(option).await.ok()?;
             Some(read.committed_leader_id().term)
         })
     }

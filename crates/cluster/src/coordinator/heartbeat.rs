@@ -18,12 +18,13 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ELECTION_DELAY: Duration = Duration::from_secs(3);
 
 /// How long after a renewal a voter does not campaign. Raft's own timeout is an eighth of the default lease, and this
-/// keeps that ratio for longer ones.
+/// keeps that ratio for longer ones. Slow renewals show overloaded hosts, whose silence is then no sign of a loss.
 ///
 /// The delay counts from renewals, which need a majority, and not from Raft's heartbeats: a leader that can send but not
 /// receive must not prevent an election.
-fn election_delay(lost_after: Duration) -> Duration {
-    (lost_after.saturating_sub(DEFAULT_LOST_AFTER) / 8).min(MAX_ELECTION_DELAY)
+fn election_delay(lost_after: Duration, round_trip: Duration) -> Duration {
+    let for_load = (round_trip * 8).min(lost_after * 3 / 8);
+    (lost_after.saturating_sub(DEFAULT_LOST_AFTER) / 8).max(for_load).min(MAX_ELECTION_DELAY)
 }
 
 #[derive(Default)]
@@ -32,6 +33,8 @@ pub(super) struct OwnLease {
     renewed: Option<i64>,
     /// How long it lasts from then.
     ttl: Duration,
+    /// How long the slowest recent renewal took.
+    round_trip: Duration,
     /// It has run out since this daemon started.
     has_lapsed: bool,
     /// No heartbeat is sent after this instant.
@@ -119,20 +122,23 @@ impl Coordinator {
             level: Level::supported(),
             unlinked: Some(self.unlinked_members()),
         };
-        let sent = clock::boot();
+        let (sent, leader) = (clock::boot(), *self.leader.borrow());
         let reply = timeout(CONTACT_TIMEOUT, self.retry(Call::Heartbeat(heartbeat))).await.ok()?;
         let (renewal, level, lost) = decode_renewal(&reply)?;
         self.set_lost_hosts(lost);
         self.level.send_replace(Some(level));
         // The next heartbeat asks for `lost_after`, and may shorten the lease even if its reply is lost.
         let ttl = ttl.unwrap_or(Duration::MAX).min(renewal.lost_after);
-        let delay = election_delay(ttl);
-        if let Some(local) = self.local().filter(|_| !delay.is_zero()) {
-            local.replica.postpone_campaign(delay);
+        // The wait for a new leader says nothing about load.
+        let has_waited = leader != *self.leader.borrow() || !self.is_in_contact();
+        let took = Duration::from_nanos(if has_waited { 0 } else { clock::boot().abs_diff(sent) });
+        let round_trip = took.max(lock(&self.lease).round_trip * 3 / 4);
+        if let Some(local) = self.local() {
+            local.replica.postpone_campaign(election_delay(ttl, round_trip));
         }
         let has_lapsed = self.has_lapsed();
         let mut lease = lock(&self.lease);
-        *lease = OwnLease { renewed: Some(sent), ttl, has_lapsed, ..*lease };
+        *lease = OwnLease { renewed: Some(sent), ttl, round_trip, has_lapsed, ..*lease };
         Some(renewal)
     }
 
@@ -158,7 +164,15 @@ mod tests {
 
     #[test]
     fn the_election_delay_grows_with_the_lease_up_to_a_limit() {
-        let delays = [2, 4, 12, 20, 28, 3600].map(|it| election_delay(Duration::from_secs(it)));
+        let delays = [2, 4, 12, 20, 28, 3600]
+            .map(|it| election_delay(Duration::from_secs(it), Duration::ZERO));
         assert_eq!(delays, [0, 0, 1, 2, 3, 3].map(Duration::from_secs));
+    }
+
+    #[test]
+    fn slow_renewals_delay_an_election_by_less_than_half_the_lease() {
+        let delays =
+            [1, 100, 1000].map(|it| election_delay(DEFAULT_LOST_AFTER, Duration::from_millis(it)));
+        assert_eq!(delays.map(|it| it.as_millis()), [8, 800, 1500]);
     }
 }

@@ -131,9 +131,11 @@ impl Store {
         let count = disk::record(&owned, WRITES)?.map(|count| decode(&count)).transpose()?;
         let writes = Arc::new(AtomicU64::new(count.unwrap_or(0)));
         let ((queue, waiting), counter) = (channel(), Arc::clone(&writes));
-        let thread = std::thread::Builder::new()
-            .name("consensus-log".into())
-            .spawn(move || disk::write_all(&owned, &waiting, &counter))?;
+        let thread = std::thread::Builder::new().name("consensus-log".into()).spawn(move || {
+            // Elections wait for this thread.
+            dvs_sys::process::raise_thread_priority();
+            disk::write_all(&owned, &waiting, &counter);
+        })?;
         let writer = Arc::new(Mutex::new(Some(Writer { queue, thread })));
         Ok(Store { memory: Arc::new(Mutex::new(memory)), writer, writes, database })
     }
