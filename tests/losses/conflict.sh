@@ -34,3 +34,13 @@ on 3 copies promote volume:data --to "n$second" --force
 eventually in_db 'grep -x paid orders'
 await_healthy 3 data
 eventually grep -x paid "$(file "$first" orders)"
+
+echo '== a check finds a tie while the volume is in use'
+await_healthy 3 db
+echo junk >"$(file "$(home 1 data)" orders)"
+good=$(placement 1 data '[.nodes[].node] - [.home] | .[0]')
+says 1 'differ in synced data (/orders)' on 1 fs check volume:data
+eventually placement 3 data '.state == "unavailable"'
+says 125 'dvs copies ls' on 1 fs check volume:data
+on 3 copies promote volume:data --to "$good" --force
+eventually in_db 'grep -x paid orders'

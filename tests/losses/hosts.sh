@@ -7,8 +7,8 @@ provide base
 on 1 run -d --name db --copies 3 --restart always --stop-timeout 0 --pull never --image base -v data:/data -- \
     sh -c 'echo >>/data/starts; sync /data/starts; echo "run $(wc -l </data/starts)"; while :; do date >>/data/log; sync /data/log; sleep 0.5; done' >/dev/null
 await_healthy 1 db
-has_logs() { [ "$(on "$1" logs db | xargs)" = "$2" ]; }
-eventually has_logs 1 'run 1'
+has_logs() { [ "$(on "$1" logs "$2" | xargs)" = "$3" ]; } # HOST NAME LINES
+eventually has_logs 1 db 'run 1'
 
 echo '== busy programs beside the daemons'
 # A busy loop competes with a daemon only in its scheduling group, which is its session or else its cgroup.
@@ -18,8 +18,14 @@ prints 1 on 1 exec db -- sh -c 'wc -l </data/starts'
 
 echo '== logs after a fail-over'
 old=$(home 1 db) other=$(next "$old")
+for name in a b c; do
+    on "$old" run -d --name $name --copies 3 --restart always --stop-timeout 0 --pull never --image base -- sh -c 'echo up; exec sleep 1000' >/dev/null
+    eventually has_logs "$old" $name up
+done
 pull_plug "$old"
 await_failover "$other" db "$old"
-eventually has_logs "$other" 'run 2'
+eventually has_logs "$other" db 'run 2'
 boot "$old"
-eventually has_logs "$other" 'run 1 run 2'
+eventually has_logs "$other" db 'run 1 run 2'
+for name in a b c; do eventually has_logs "$other" $name 'up up'; done
+eventually test ! -e "$top/state$old/stranded-logs"

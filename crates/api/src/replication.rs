@@ -291,8 +291,11 @@ impl Catalog {
     pub fn unavailable(&self, placement: &Placement) -> Failure {
         let hosts =
             Vec::from_iter(placement.in_sync.iter().map(|node| self.name_of(*node))).join(" or ");
-        let wait =
-            if hosts.is_empty() { String::new() } else { format!("bring {hosts} back, or ") };
+        let wait = if hosts.is_empty() {
+            "see why with dvs copies ls, or ".into()
+        } else {
+            format!("bring {hosts} back, or ")
+        };
         Failure::new(format!(
             "{placement} has no available copy that is in sync; {wait}accept the loss of recent writes: dvs copies promote {} --to NODE --force",
             placement.argument()

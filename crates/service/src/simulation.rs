@@ -97,6 +97,10 @@ impl Cluster {
         self.broken.extend(is_broken.then_some(self.web().current.number));
     }
 
+    fn scale(&mut self, count: u32) {
+        self.registry.edit("web", Edit::Scale(count, count)).unwrap();
+    }
+
     fn tick(&mut self) {
         self.now += TICK;
         for node in self.live.clone() {
@@ -343,12 +347,26 @@ fn no_history_puts_a_replica_on_an_empty_volume() {
                 5 => host.replicas.values_mut().for_each(|it| *it = Observed::Gone),
                 6 => cluster.update(is_on),
                 7 => drop(cluster.registry.edit("web", Edit::Rollback)),
+                8 | 9 => cluster.scale(is_on.into()),
                 _ => {}
             }
             cluster.tick();
         }
         assert!(cluster.started.values().all(|node| *node == 1), "{:?}", cluster.started);
     });
+}
+
+#[test]
+fn each_slot_returns_to_its_own_volume_after_a_scale_to_zero() {
+    let mut cluster = Cluster::with_template(0, 1, with_volume(), |_| {});
+    cluster.live = [3].into();
+    assert_eq!(cluster.settle(), [0, 0, 1]);
+    cluster.live.extend([1, 2]);
+    for (count, spread) in [(2, [1, 0, 1]), (0, [0, 0, 0]), (1, [0, 0, 1]), (2, [1, 0, 1])] {
+        cluster.scale(count);
+        assert_eq!(cluster.settle(), spread);
+    }
+    assert_eq!(cluster.web().replicas.len(), 2);
 }
 
 #[test]

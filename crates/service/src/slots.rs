@@ -94,7 +94,9 @@ impl Slots<'_, '_> {
         replica.failures *= u32::from(!is_stable);
         match (replica.state, observed) {
             (Failed | Lost, _) if self.service.is_removed => replica.state = Stopping,
-            (Stopping, _) if !is_live || observed == Some(&Observed::Gone) => replica.node = None,
+            (Stopping, _) if !is_live || observed == Some(&Observed::Gone) => {
+                (replica.node, replica.previous_node) = (None, Some(node));
+            }
             (Stopping | Failed | Lost, _) => {}
             _ if !is_live => self.end(index, Lost, NODE_LOST),
             (_, Some(Observed::Gone)) => self.end(index, Lost, NODE_RESTARTED),
@@ -326,13 +328,27 @@ impl Slots<'_, '_> {
         }
     }
 
-    /// Forgets the replicas that have stopped, and the oldest of those that have ended.
+    /// Forgets the replicas that have stopped, and the oldest of those that have ended. A slot with volumes keeps a
+    /// [placeholder](Replica::is_placeholder) while it has no replica.
     fn prune(self) {
+        let mut occupied = BTreeSet::from_iter(self.by_slot().into_keys());
+        let has_data = !self.storage.volumes.is_empty() && !self.service.current.spec.is_global();
         let replicas = &mut self.service.replicas;
-        replicas.retain(|it| it.state != Stopping || it.node.is_some());
+        replicas.reverse();
+        replicas.retain_mut(|it| {
+            if it.is_active() || it.node.is_some() {
+                return true;
+            }
+            it.state = Lost;
+            has_data && it.previous_node.is_some() && occupied.insert(it.slot)
+        });
+        replicas.reverse();
         // A replica that has just ended joins the end of the history, however old it is.
         let mut ended = Vec::from_iter(
-            replicas.iter().filter(|it| matches!(it.state, Failed | Lost)).map(|it| it.id),
+            replicas
+                .iter()
+                .filter(|it| matches!(it.state, Failed | Lost) && !it.is_placeholder())
+                .map(|it| it.id),
         );
         ended.sort_by_key(|id| self.since.contains_key(id));
         ended.truncate(ended.len().saturating_sub(HISTORY));

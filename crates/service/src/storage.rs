@@ -54,7 +54,7 @@ impl Storage<'_> {
             allowed.insert(number);
             return Some((allowed, reason(volume, name)));
         }
-        // The first replica takes up the data of an earlier one, as after a scale to zero.
+        // The first replica takes up existing data, such as that of an earlier service.
         let holders =
             those(&|node| self.volume_on(node).is_some() && !is_excluded(&node.report.name));
         let holder = &nodes[holders.first()?];

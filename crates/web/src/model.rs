@@ -220,7 +220,12 @@ impl Service {
             ports: spec.ports.iter().map(status::port).collect(),
             converged: service.progress() == service::Progress::Converged,
             status: status::status(service),
-            replicas: service.replicas.iter().map(replica).collect(),
+            replicas: service
+                .replicas
+                .iter()
+                .filter(|it| !it.is_placeholder())
+                .map(replica)
+                .collect(),
         }
     }
 }

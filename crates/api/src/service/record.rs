@@ -173,6 +173,12 @@ impl Replica {
         self.node.as_ref().is_some_and(|it| it.0 == node)
     }
 
+    /// Whether it only records, in `previous_node`, where a slot that was scaled down has its volumes. Users do not see it.
+    #[must_use]
+    pub fn is_placeholder(&self) -> bool {
+        self.state == ReplicaState::Lost && self.node.is_none()
+    }
+
     /// Whether it runs or is going to, and is not being stopped.
     #[must_use]
     pub fn is_active(&self) -> bool {

@@ -88,7 +88,9 @@ pub(crate) fn read(
             }
             Response::Manage(ManageResponse::Gap(gap)) => {
                 let gap = if is_resumed { OutputGap::Missed } else { gap };
-                print_warning(&gap.describe(name));
+                if code == 0 {
+                    print_warning(&gap.describe(name));
+                }
                 code |= u8::from(gap == OutputGap::Missed);
             }
             Response::Done => return Ok(code),

@@ -83,6 +83,7 @@ pub(super) fn replicas(names: &[String], form: &Form) -> Result<u8, Failure> {
             .values()
             .flat_map(|service| service.replicas.iter().rev().map(move |it| (service, it))),
     );
+    all.retain(|(_, replica)| !replica.is_placeholder());
     all.sort_by_key(|(service, replica)| (&service.name, replica.slot));
     let row = |(service, replica): (&Service, &Replica)| {
         let load = overview.loads.get(&replica.id).filter(|_| replica.is_running());

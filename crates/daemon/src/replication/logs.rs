@@ -78,12 +78,15 @@ impl Host {
                 .map_err(failed);
         }
         let client = self.connect_to(&catalog.name_of(placement.home))?;
+        client.set_patience(Some(TIMEOUT))?;
         client.replication::<()>(ReplicationRequest::ReturnLog(id))?;
         let socket = client.into_stream();
         let limited =
             socket.set_read_timeout(Some(TIMEOUT)).and(socket.set_write_timeout(Some(TIMEOUT)));
         limited.and_then(|()| dvs_replica::send_folder(&socket, &folder)).map_err(failed)?;
-        let reply = dvs_api::wire::receive::<Result<(), Failure>>(&socket);
+        // The stream reads ahead, so the home sends its result only when it is asked.
+        let asked = dvs_api::wire::send(&socket, &true, &[]);
+        let reply = asked.and_then(|()| dvs_api::wire::receive::<Result<(), Failure>>(&socket));
         reply.map_err(|error| Failure::new(error.to_string()))?.0
     }
 }
@@ -107,6 +110,7 @@ pub(super) fn receive(
     socket.set_read_timeout(Some(TIMEOUT))?;
     let folder = scratch.path().join("log");
     dvs_replica::backup::receive_folder(socket, &folder, &scratch.path().join("staging"))?;
+    dvs_api::wire::receive::<bool>(socket)?;
     let adopted = entry.output().adopt(&folder).map_err(|error| Failure::new(reason(&error)));
     dvs_api::wire::send(socket, &adopted, &[])
 }

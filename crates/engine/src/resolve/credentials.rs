@@ -2,9 +2,9 @@
 
 /// Words of a name that mean a credential, also at the end of a longer word such as `PGPASSWORD`.
 const SECRET: &str = "PASSWORD PASSWORDS PASSWD PASSPHRASE SECRET SECRETS CREDENTIAL CREDENTIALS TOKEN APIKEY \
-    ACCESSKEY SECRETKEY PRIVATEKEY AUTHKEY SSHPASS DBPASS PGPASS STOREPASS KEYPASS";
+    ACCESSKEY SECRETKEY PRIVATEKEY AUTHKEY AUTHORIZATION SSHPASS DBPASS PGPASS STOREPASS KEYPASS";
 /// Those that mean one only as a whole word, and not as a name's first word.
-const SHORT_SECRET: &str = "PASS PWD PW PSW PSK PAT AUTH CREDS";
+const SHORT_SECRET: &str = "PASS PWD PW PSW PSK PAT AUTH CREDS JWT WEBHOOK";
 /// The last word of a name that only says where a credential is, or how it is used.
 const SETTING: &str = "FILE PATH DIR FOLDER HOME CMD COMMAND HELPER PROVIDER BACKEND STORE SOCK SOCKET HOST PORT \
     ENDPOINT USER USERNAME NAME ID TYPE MODE METHOD FORMAT PREFIX HEADER LENGTH LEN SIZE LIMIT COUNT BUDGET RATE \
@@ -40,7 +40,7 @@ fn names_secret(name: &str, value: &str) -> bool {
     let words = Vec::from_iter(words);
     let (Some(first), Some(last)) = (words.first(), words.last()) else { return false };
     let is_setting = is_in(SETTING, last) && !name.ends_with("SECRET_ID")
-        || is_in(ADDRESS, last) && !name.contains("SECRET")
+        || is_in(ADDRESS, last) && !name.contains("SECRET") && !name.contains("WEBHOOK")
         || is_in(MEASURE, first) && value.len() < MIN_KEY_LENGTH;
     let is_credential = |(index, word): (usize, &&str)| {
         let before = index.checked_sub(1).map_or("", |it| words[it]);
@@ -71,15 +71,32 @@ fn has_password(value: &str) -> bool {
             None => !login.contains('/') && login.len() >= MIN_TOKEN_LENGTH,
         }
     };
-    let is_assignment = |part: &str| {
-        part.split_once('=').is_some_and(|(name, value)| {
-            let name = name.to_ascii_uppercase();
-            let is_password = name == "PWD" || SECRET.split(' ').any(|it| name.ends_with(it));
-            !value.is_empty() && (is_password || name.ends_with("API_KEY") || name == "ACCOUNTKEY")
-        })
+    // `NAME=VALUE`, `NAME = VALUE`, `"NAME": "VALUE"` and `--NAME VALUE`.
+    let is_assignment = |(at, separator): (usize, &str)| {
+        let is_filler = |it: char| it == ' ' || it == '"';
+        let (before, after) = (&value[..at], value[at + 1..].trim_start_matches(is_filler));
+        let name = before
+            .trim_end_matches(is_filler)
+            .rsplit(['?', '&', ';', ' ', '"'])
+            .next()
+            .unwrap_or_default();
+        let name = name.to_ascii_uppercase();
+        let is_password = name == "PWD" || SECRET.split(' ').any(|it| name.ends_with(it));
+        let assigns = separator == "="
+            || if separator == ":" { before.ends_with('"') } else { name.starts_with("--") };
+        assigns
+            && after.starts_with(|it| !"&;-".contains(it))
+            && (is_password || name.ends_with("API_KEY") || name == "ACCOUNTKEY")
     };
+    // The forms of Go's MySQL driver and of Oracle.
+    let has_bare_login = value.split_once('@').is_some_and(|(login, address)| {
+        login.contains(':') && (address.starts_with("tcp(") || address.starts_with("unix("))
+            || login.starts_with("jdbc:oracle:") && login.contains('/')
+    });
     value.split("://").skip(1).any(has_login)
-        || value.split(['?', '&', ';', ' ']).any(is_assignment)
+        || has_bare_login
+        || value.match_indices(['=', ':', ' ']).any(is_assignment)
+        || value.starts_with("Bearer ")
         || value.contains("PRIVATE KEY-----")
 }
 
@@ -101,8 +118,11 @@ mod tests {
             COMPASS=north PASS_THROUGH=1 PASSWORD_MIN_LENGTH=8 DB_PASSWORD_FILE=/run/secrets/db USE_AUTH=1 AUTHOR=me \
             GIT_AUTHOR_NAME=me SECRETARY=ann TOKEN_URL=https://id.example/token MONKEY=1 PATH=/bin PUBLIC_KEY=ssh-rsa-AAAAB3 \
             DATABASE_URL=postgres://app@db/app REPO=ssh://git@example.org:22/a PAGE=https://example.org:8443/@me \
-            PROXY_PASS=http://backend CFLAGS=-DKEY=1",
+            PROXY_PASS=http://backend CFLAGS=-DKEY=1 FOLDERS=/opt/secret:/bin JWT_ISSUER=me WEBHOOK_PORT=80",
             false,
+        );
+        assert!(
+            !is_secret("GREETING", "the secret is out") && !is_secret("FLAGS", "--no-password -v")
         );
     }
 
@@ -114,9 +134,17 @@ mod tests {
             npm_config__authToken=x TF_TOKEN_app_example_io=x API_KEYS=a,b VAULT_SECRET_ID=x PROXY_PASS=x \
             DATABASE_URL=postgres://app:x@db/app CACHE=redis://:x@cache AMQP=amqp://app:a/b@mq https_proxy=http://me:x@p:80 \
             REPO=https://0123456789abcdef0123@example.org/a JDBC=jdbc:mysql://db/app?user=a&password=x DSN=Server=db;Pwd=x \
-            JAVA_OPTS=-Ddb.password=x",
+            JAVA_OPTS=-Ddb.password=x DSN=u:p@tcp(db:3306)/app DB=jdbc:oracle:thin:scott/tiger@db:1521/x JWT=x \
+            SLACK_WEBHOOK_URL=https://example.org/a/b CONFIG={\"password\":\"x\"}",
             true,
         );
-        assert!(is_secret("PEM", "-----BEGIN RSA PRIVATE KEY-----"));
+        for value in [
+            "-----BEGIN RSA PRIVATE KEY-----",
+            "host=db password = x",
+            "-v --password x",
+            "Bearer x",
+        ] {
+            assert!(is_secret("OPTIONS", value), "{value}");
+        }
     }
 }

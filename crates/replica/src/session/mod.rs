@@ -321,7 +321,9 @@ impl Session {
                 .iter()
                 .map(|path| format!("{} differs from its backups; {remedy}", at(home, path))),
         );
-        report.damaged.extend(self.report_conflicts(&found.conflicts, &catalog)?);
+        if !found.conflicts.is_empty() {
+            report.damaged.push(self.declare_conflict(&found.conflicts, &catalog)?);
+        }
         for (node, paths) in &found.backups {
             // A resynchronisation would spread the home's damage.
             match (found.home.is_empty() && found.conflicts.is_empty()).then(|| self.resync(*node))
@@ -339,32 +341,17 @@ impl Session {
         Ok(report)
     }
 
-    /// Makes unused files wait for a user's choice. A running container is not ended for a check.
-    fn report_conflicts(
+    /// Makes the copies wait for a user's choice, which ends their container. Otherwise a new copy would outvote one.
+    fn declare_conflict(
         &self,
         paths: &BTreeSet<Vec<u8>>,
         catalog: &Catalog,
-    ) -> Result<Vec<String>, Failure> {
-        let is_used = lock(&self.view).activity.user.is_some();
-        if let Some(copy) = lock(&self.copy).as_ref().filter(|_| !is_used && !paths.is_empty()) {
-            conflict::declare(
-                &mut Connection::new(self.daemon.clone()),
-                &self.placement,
-                copy,
-                paths,
-            )?;
-            return Ok(vec![
-                catalog.conflict(&self.placement, &conflict::paths(&copy.folder)).message,
-            ]);
-        }
-        let describe = |path: &Vec<u8>| {
-            format!(
-                "the copies of {} differ at /{}, and no majority decides; stop its container and check again to choose one",
-                self.placement,
-                String::from_utf8_lossy(path).escape_debug()
-            )
-        };
-        Ok(paths.iter().map(describe).collect())
+    ) -> Result<String, Failure> {
+        let copy = lock(&self.copy);
+        let copy =
+            copy.as_ref().ok_or_else(|| Failure::new("its container has just ended; try again"))?;
+        conflict::declare(&mut Connection::new(self.daemon.clone()), &self.placement, copy, paths)?;
+        Ok(catalog.conflict(&self.placement, &conflict::paths(&copy.folder)).message)
     }
 
     fn resync(&self, node: u16) -> Result<(), Failure> {
