@@ -11,9 +11,19 @@ has_logs() { [ "$(on "$1" logs "$2" | xargs)" = "$3" ]; } # HOST NAME LINES
 eventually has_logs 1 db 'run 1'
 
 echo '== busy programs beside the daemons'
-# A busy loop competes with a daemon only in its scheduling group, which is its session or else its cgroup.
 for _ in $(seq $((32 * $(nproc)))); do timeout 15 sh -c 'while :; do :; done' & busy+=($!); done
 wait "${busy[@]}" || true
+prints 1 on 1 exec db -- sh -c 'wc -l </data/starts'
+
+echo '== daemons that stand still most of the time, as under a CPU quota'
+throttle() { # HOST PAUSE
+    local daemon end=$((SECONDS + 15))
+    daemon=$(pids "$1" "^dvs-n$1")
+    while ((SECONDS < end)); do kill -STOP "$daemon"; sleep "$2"; kill -CONT "$daemon"; sleep 0.02; done
+}
+busy=()
+for host in 1 2 3; do throttle $host 0.2$host & busy+=($!); done
+for job in "${busy[@]}"; do wait "$job"; done
 prints 1 on 1 exec db -- sh -c 'wc -l </data/starts'
 
 echo '== logs after a fail-over'
